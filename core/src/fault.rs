@@ -168,7 +168,10 @@ impl TenantState {
         ];
         let sentence = |(names, effect): (Vec<&str>, &str)| {
             let names = list_names(names);
-            format!("the agent on {names} cannot distinguish subnets. {effect} Upgrade CVLAN there")
+            format!(
+                "the agent on {names} cannot distinguish subnets from their subnet router, so it \
+                 may block allowed traffic. {effect} Upgrade CVLAN there"
+            )
         };
         effects.into_iter().filter(|(names, _)| !names.is_empty()).map(sentence).collect()
     }

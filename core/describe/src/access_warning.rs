@@ -44,7 +44,8 @@ pub fn access_warnings(state: &State, tenant: &TenantState, now_ms: u64) -> Vec<
         {
             let detail = format!(
                 "the directory of {} does not know user {}, so offboarding there will not disable \
-                 that user here; add the user there, or link or disable the user",
+                 that user here. Add the user to that directory, link the user to an existing \
+                 entry with `cvlanctl user link`, or disable the user",
                 provider.name, user.name
             );
             warnings.push(warning("not_in_directory", "user", user.id.text(), &user.name, detail));
@@ -73,7 +74,8 @@ fn of_unused_links(state: &State, provider: &Provider) -> Vec<v1::AccessWarning>
             user.identity.as_ref().filter(|it| it.subject.is_empty() && it.matches_email)?;
         let other = by_claim.get(provider.name_hash(&identity.external_name).as_str())?;
         let detail = format!(
-            "user {} awaits a first login, but {} logs in as user {other}; delete one of the two users",
+            "user {} awaits a first login, but {} logs in as user {other}, so one person has two \
+             users; delete one of the two users",
             user.name, identity.external_name
         );
         Some(warning("link_unused", "user", user.id.text(), &user.name, detail))
@@ -97,13 +99,18 @@ fn of_key(state: &State, key: &ApiKey) -> Option<v1::AccessWarning> {
         .as_ref()
         .is_some_and(|it| check_customer_claim(&it.issuer, &it.claims).is_err())
     {
-        ("trust_too_wide", "names no repository or project, so it admits no job; create it again with such a claim".to_owned())
+        (
+            "trust_too_wide",
+            "names no repository or project in its claims, so no CI job can use it; create the \
+             trust again with a claim that names yours"
+                .to_owned(),
+        )
     } else if key.is_creator_offboarded(state) {
         (
             "creator_offboarded",
             format!(
-                "is still valid, although its creator {} has lost access; it keeps all its rights \
-                 except managing users, so replace it",
+                "is still valid, although its creator {} has lost access. It keeps all its rights \
+                 except managing users; create a replacement, then delete this one",
                 key.creator_name
             ),
         )
@@ -150,7 +157,8 @@ fn of_expiring_key(key: &ApiKey, now_ms: u64) -> v1::AccessWarning {
         days => format!("expires within {}", plural(days as usize, "day")),
     };
     let detail = format!(
-        "{noun} {} {when}, which stops provisioning and offboarding through it; replace it, then delete it",
+        "{noun} {} {when}. After its expiry, a directory cannot create or disable users with it; \
+         create a replacement, then delete this one",
         key.name
     );
     warning("key_expiring", "api_key", key.id.text(), &key.name, detail)
@@ -205,7 +213,8 @@ pub fn of_token(state: &State, token: &Token, creator: &v1::Maker) -> Option<v1:
     );
     let id = token.id.text();
     let detail = format!(
-        "token {id} is still valid, although its creator {} has lost access, and admits {}; run `cvlanctl token delete {id}`",
+        "token {id} is still valid, although its creator {} has lost access. It still admits {}; \
+         to revoke it, run `cvlanctl token delete {id}`",
         creator.name,
         plural(token.max_uses.saturating_sub(token.uses) as usize, "more machine")
     );
@@ -221,9 +230,10 @@ fn of_unconfirmed_users(state: &State, group: &Group) -> Option<v1::AccessWarnin
     let more = names.drain(names.len().min(NAMED_MAX)..).count();
     names.extend((more > 0).then(|| format!("{more} more")));
     let detail = format!(
-        "the provider has not confirmed that group {0} has {1}, so the group gives them no \
-         access, while its deny rules and exceptions still apply; if a user has left, run \
-         `cvlanctl group remove {0} --user {first}`",
+        "the identity provider has not confirmed that these users are still in group {0}: {1}. \
+         They get no access from the group, but deny rules and exceptions that name the group \
+         still apply to them. If a user has left the group, run `cvlanctl group remove {0} --user \
+         {first}`",
         group.name,
         names.join(", ")
     );

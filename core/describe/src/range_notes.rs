@@ -129,7 +129,8 @@ impl RangeChange<'_> {
         }
         if covers(self.old) {
             return Some(format!(
-                "{named} does not cover the new range; use cvlan:{}",
+                "{named} does not cover the new range; use cvlan:{} to match all nodes of the \
+                 CVLAN",
                 self.cvlan.record.name
             ));
         }
@@ -283,7 +284,8 @@ impl RangeChange<'_> {
             let version = &vrouter.joined.as_ref()?.version;
             SINGLE_DNS_VERSIONS.iter().any(|it| version.starts_with(it)).then(|| {
                 let detail = format!(
-                    "vrouter {} runs {version}, so devices resolve no names until they have new files; upgrade it first",
+                    "vrouter {} runs {version}, so devices cannot resolve DNS names until they \
+                     get new WireGuard files; upgrade the vrouter first",
                     vrouter.name
                 );
                 self.about_cvlan(VROUTER_OUTDATED, detail)

@@ -80,7 +80,8 @@ fn check_existing_group(
         && converted.excepts_from_ssh(name)
     {
         let detail = format!(
-            "group {name} lacks {user}, who would skip an SSH check; add the file's users to the group first"
+            "group {name} lacks {user}, who could then log in by SSH without the recent \
+             authentication that the file requires; add the file's users to the group first"
         );
         return Err(Rejection::invalid("policy_file_invalid", detail));
     }

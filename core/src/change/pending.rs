@@ -179,7 +179,8 @@ fn check_capacity(tenant: &TenantState, has_rules: bool, items: usize) -> Result
     let joined = tenant.pending_rules_change().filter(|_| has_rules);
     if let Some(joined) = joined.filter(|change| !change.items().is_empty()) {
         let detail = format!(
-            "change {} also edits the access rules and other resources; confirm it or roll it back first",
+            "change {} is awaiting confirmation, and edits both the access rules and other \
+             resources; confirm it or roll it back first",
             joined.id
         );
         return Err(Rejection::conflict(RULES_PENDING, detail));

@@ -72,7 +72,8 @@ pub fn check_customer_claim(
         return Ok(());
     }
     Err(trust_invalid(format!(
-        "every customer can get tokens from {issuer}; create the trust with one of the claims {}",
+        "every customer can get tokens from {issuer}, so this trust would accept other customers' \
+         jobs; create the trust with one of the claims {}",
         specific.join(", ")
     )))
 }

@@ -146,9 +146,10 @@ impl Draft {
         if existing.len() == self.rules.len() && self.rules.iter().all(is_existing) {
             return Ok(());
         }
-        let detail = "the policy has `routers: separate`, but these rules specify no mode and use neither \
-         subnet: nor internet. If they were written before that setting, their deny rules would \
-         not cover subnets. Add `routers: separate` or `routers: include-subnets`";
+        let detail = "the current policy has `routers: separate`, but the new rules do not set \
+            `routers`, and use neither subnet: nor internet. Their deny rules might therefore \
+            stop covering subnets. Add `routers: include-subnets` if a rule for a router should \
+            also cover its subnets, or else `routers: separate`";
         Err(Rejection::conflict("policy_routers_missing", detail))
     }
 

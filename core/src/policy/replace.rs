@@ -31,7 +31,8 @@ pub fn check_later_denies(
     let Some(rules) = list_rules(Effect::Deny, &undone) else { return Ok(()) };
 
     let detail = format!(
-        "{rules} arrived while this change waited, and the change would delete or overwrite it; review the policy, and try again"
+        "another request added or changed {rules} in the meantime, and this change would undo \
+         that; review the policy, and try again"
     );
     Err(Rejection::conflict("policy_stale", detail))
 }

@@ -45,7 +45,8 @@ pub(super) fn check_kept_addresses(
     let gains = find_gains(before, after, &moves, now_ms)?;
     let Some(gain) = gains.iter().find(|it| it.version == Version::Edited) else { return Ok(()) };
     let detail = format!(
-        "an earlier address or range cannot be restored, and the earlier rule {} {}; restore that first, or edit the rules",
+        "an earlier address or range cannot be restored, and the earlier rule {} {}; restore the \
+         address or range first, or edit the rules",
         gain.rule,
         gain.effect()
     );
@@ -84,7 +85,8 @@ pub(crate) fn escaping_nodes(
     for gain in Search::new(&moves).gains(&rules).iter().filter(|it| it.restricts) {
         for (id, moved) in gain.moves.iter().filter_map(|it| Some((it.node?, it))) {
             let detail = format!(
-                "the node keeps its current address, because the rules have changed since, and rule {} restricts that address",
+                "the node keeps its current address, because its earlier address would let it \
+                 bypass the restriction in rule {}",
                 gain.rule
             );
             let note = rule_note(ResourceKind::Node, moved.name, OPENS_ACCESS, detail);
@@ -113,8 +115,8 @@ pub(crate) fn adapt_to_kept_addresses(
         if *pairs != restored {
             let outcome = if stays { "was made stricter" } else { "was left out" };
             let detail = format!(
-                "some nodes keep their current addresses, with which the restored rule would \
-                 allow more than before, so it {outcome}"
+                "the restored rule {outcome}, because some nodes keep their current addresses, \
+                 and the original rule would then allow more than before; review the policy"
             );
             notes.push(rule_note(kind, name, "rule_adapted", detail));
         }

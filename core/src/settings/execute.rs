@@ -119,7 +119,8 @@ fn resolve_all<'a>(
         steps.extend(step);
     }
     if is_policy_blocked {
-        let detail = "a later change edited another part of these rules, and one command's rules are reverted only together";
+        let detail = "it is not reverted, because a later change edited another part of the \
+            policy that the same command set, and one command's rules are reverted only together";
         let blocked = steps.extract_if(.., |step: &mut Step<'_>| step.kind.is_policy());
         notes.extend(blocked.map(|step| note(step.item, "", "changed_since", detail)));
     }

@@ -170,8 +170,8 @@ pub(super) fn update_node(
 ) -> Result<(), Rejection> {
     let (id, target) = (NodeId::of(&step.item.id), step.target());
     if step.change("replacedByToken").is_some() {
-        let detail = "a replacement is not reverted; enrol the earlier machine with a token from \
-                      `cvlanctl token create --node NAME`";
+        let detail = "a revert cannot bring back a machine that another has replaced; enrol the \
+            earlier machine with a token from `cvlanctl token create --node NAME`";
         return Err(Rejection::conflict("not_restorable", detail));
     }
     if step.change("ephemeral").is_some() {

@@ -180,7 +180,12 @@ fn edit_definitions(
         let (name, target) = (step.item.id.clone(), step.target());
         match (step.kind, step.action) {
             (kind, Action::Delete) if used.contains(&(kind, name.clone())) => {
-                notes.push(note(step.item, "", IN_USE, "a newer rule or test refers to it"));
+                notes.push(note(
+                    step.item,
+                    "",
+                    IN_USE,
+                    "it is not deleted, because a newer rule or test refers to it",
+                ));
             }
             (ResourceKind::Service, Action::Delete) => {
                 Arc::make_mut(&mut policy.services).remove(&name);

@@ -140,7 +140,7 @@ fn classify<'s>(
     let cvlans = silent.unlogged_cvlans(live);
     let Evaluator { recording, tenant, .. } = evaluator;
     if recording.is_lost(tenant) || cvlans.iter().any(|id| recording.lost.contains(id)) {
-        return (UNKNOWN, "the records of a part of this time are missing".to_owned());
+        return (UNKNOWN, "flow logs are missing for a part of this period".to_owned());
     }
     let cvlans = Vec::from_iter(cvlans.iter().filter_map(|id| evaluator.tenant.cvlans.get(id)));
     if !cvlans.is_empty() {

@@ -252,8 +252,8 @@ pub(super) fn check_omitted_members(
 
 pub(super) fn widens_access(name: &str, rule: &str) -> Rejection {
     let detail = format!(
-        "{name} does not exist, and rule {rule} would not restrict it once it does; create or \
-         enrol it first, or remove it here"
+        "{name} does not exist, and skipping it would let it bypass rule {rule} once it is added; \
+         create or enrol it first, or remove it from this entry"
     );
     Rejection::conflict("reference_missing", detail)
 }

@@ -60,7 +60,8 @@ pub fn unpack_approvers(policy: &mut v1::PolicySetRequest) -> Result<(), Rejecti
     for carrier in tags.items.extract_if(.., |it| it.name.starts_with(APPROVERS_PREFIX)) {
         if has_section {
             let detail = format!(
-                "the policy has the section autoApprovers, and {} in tagOwners; list all approvers in one of them",
+                "the policy lists route approvers in two places: in the section autoApprovers, \
+                 and as {} in tagOwners; list all approvers in one of them",
                 carrier.name
             );
             return Err(Rejection::invalid("policy_invalid", detail));
@@ -91,7 +92,10 @@ pub fn unpack(settings: &mut v1::Settings, tenant: &TenantState) -> Result<(), R
         let minimum = Approval::of(minimum).ok_or_else(|| path.invalid("write users or all"))?;
         settings.cvlans.remove(&key);
         let cvlan = settings.cvlans.get_mut(name).ok_or_else(|| {
-            path.invalid(format!("CVLAN {name} is not listed; rename or delete this entry too"))
+            path.invalid(format!(
+                "this entry sets the approval of CVLAN {name}, which the file does not list; if \
+                 you renamed or removed that CVLAN, rename or delete this entry too"
+            ))
         })?;
 
         let existing = tenant.cvlans.values().map(|it| &it.record);

@@ -251,7 +251,10 @@ fn plan_route(
     let command = match current.map(|(route, _)| (route.id, route.awaits_approval)) {
         Some((id, awaits_approval)) => {
             if awaits_approval && approved.is_none() {
-                let detail = format!("{via} advertises it; add `approved: true` to enable it");
+                let detail = format!(
+                    "{via} advertises this route, but it is not approved; add `approved: true` to \
+                     enable it"
+                );
                 planner.note(path.field("approved"), "route_offered", detail);
             }
             let approved = approved.filter(|approved| *approved || !awaits_approval);

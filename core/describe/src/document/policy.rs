@@ -35,7 +35,8 @@ fn note_kept_sections(planner: &mut Planner, request: &v1::PolicySetRequest) {
     let keeps_approvers = request.auto_approvers.is_none() && !policy.auto_approvers.is_empty();
     for (section, is_kept) in [("ssh", keeps_ssh), ("autoApprovers", keeps_approvers)] {
         if is_kept {
-            let detail = "this section of the policy stays, because the file lacks it; to manage it, export with a current cvlanctl";
+            let detail = "this section of the policy stays unchanged, because the file lacks it; \
+                to manage it in the file, export the settings again with a current cvlanctl";
             planner.note_about(
                 ResourceKind::Tenant,
                 &tenant.record.slug,

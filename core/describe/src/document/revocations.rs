@@ -294,8 +294,8 @@ fn addition_note(planner: &Planner, (key, seq): &(EntryKey, Seq)) -> Option<Chan
         field: field.to_owned(),
         code: "revocation_added".to_owned(),
         detail: format!(
-            "it is {state} already; this file counts as a second revocation, so undoing the first one \
-         alone will not restore access"
+            "it is {state} already, and this file is recorded as a second revocation; to restore \
+             its access later, you must undo both"
         ),
     })
 }

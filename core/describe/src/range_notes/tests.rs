@@ -32,7 +32,7 @@ fn a_renumbering_names_each_rule_and_file_with_an_old_address() {
         "file_outdated node web: its WireGuard file has an old address; `cvlanctl node config web` prints the new settings",
         "old_address rule one: 10.0.0.3 is the old address of db, which moves to 10.5.0.3",
         "old_address rule some: 10.0.0.0/28 has the old addresses of 2 nodes",
-        "old_address rule whole: 10.0.0.0/24 does not cover the new range; use cvlan:net",
+        "old_address rule whole: 10.0.0.0/24 does not cover the new range; use cvlan:net to match all nodes of the CVLAN",
         "renumbering cvlan net: this renumbers 2 nodes; open connections to the old addresses end, and DNS names resolve to the new ones",
     ];
     assert_eq!(notes("10.5.0.0/24"), want);
@@ -42,7 +42,7 @@ fn a_renumbering_names_each_rule_and_file_with_an_old_address() {
 fn a_widening_names_what_misses_the_added_addresses() {
     let want = [
         "file_outdated cvlan net: existing WireGuard files keep working, but 2 devices will need a new one to reach the added addresses",
-        "old_address rule whole: 10.0.0.0/24 does not cover the new range; use cvlan:net",
+        "old_address rule whole: 10.0.0.0/24 does not cover the new range; use cvlan:net to match all nodes of the CVLAN",
         "local_overlap node web: the new range overlaps its local network, where it has 10.0.1.9",
     ];
     assert_eq!(notes("10.0.0.0/22"), want);

@@ -33,8 +33,9 @@ const ACL_FIELDS: &[&str] = &["action", "proto", "src", "users", "dst", "ports"]
 const GRANT_FIELDS: &[&str] = &["src", "dst", "ip", "app"];
 const TEST_FIELDS: &[&str] = &["proto", "src", "user", "accept", "allow", "deny"];
 /// In Tailscale, `*` allows every address behind an exit node.
-const EXIT_NOTE: &str = "the destination * becomes any, but exit nodes forward nothing to private, \
-                         multicast or cloud metadata addresses; a private subnet needs a route";
+const EXIT_NOTE: &str = "the destination * becomes any, but exit nodes forward nothing to \
+    private, multicast or cloud metadata addresses; add a route for each private subnet that \
+    nodes must reach";
 
 /// Bounds the time and memory of a conversion.
 #[derive(Clone, Copy)]
@@ -387,7 +388,13 @@ impl<'p> Converter<'p> {
             );
         }
         let Some(protocols) = grant.field("ip") else {
-            self.note(grant, format!("rule {name} is skipped: without ip it allows no ports"));
+            self.note(
+                grant,
+                format!(
+                    "rule {name} is skipped: without ip, the field that lists its ports, it \
+                     allows nothing"
+                ),
+            );
             return Ok(());
         };
         let mut ports = Vec::new();

@@ -274,9 +274,14 @@ impl<'p> Selectors<'p> {
             });
             let users = logins.into_iter().map(|(_, user)| user.to_owned()).collect();
             self.members.insert(name.clone(), users);
-            self.note(part, format!(
-                "*@{domain} becomes group {name}, with each user NAME whose address is NAME@{domain}; add local and later users to it"
-            ));
+            self.note(
+                part,
+                format!(
+                    "*@{domain} becomes group {name}, with each user NAME whose address is \
+                     NAME@{domain}. The group does not update itself, so add users with a \
+                     password and future users by hand"
+                ),
+            );
         }
         Some(self.group(&word))
     }
@@ -339,8 +344,9 @@ impl<'p> Selectors<'p> {
             // A single address is a node. A prefix may also be a subnet in the shared address space.
             if nodes.iter().any(|prefix| prefix.prefix_len() < prefix.max_prefix_len()) {
                 let note = format!(
-                    "{word} has addresses in Tailscale's own range, which become {group}; write \
-                     subnet:PREFIX for those behind a subnet router"
+                    "{word} has addresses in Tailscale's own range, which are treated as nodes \
+                     and become {group}; if they are behind a subnet router, write subnet:PREFIX \
+                     instead"
                 );
                 self.note(part, note);
             }

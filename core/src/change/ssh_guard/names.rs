@@ -28,6 +28,9 @@ pub(super) fn find_rename(transition: &TenantTransition<'_>, author: Author) -> 
             _ => *term == resource,
         };
         let rule = transition.ssh_clauses().find(|it| it.pairs.terms().any(refers))?.name;
-        Some(format!("renaming {name} would free a name on which SSH rule {rule} depends"))
+        Some(format!(
+            "renaming {name} would let another resource take that name, on which SSH rule {rule} \
+             depends"
+        ))
     })
 }

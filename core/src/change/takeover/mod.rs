@@ -154,8 +154,8 @@ impl Takeover<'_> {
         let name = crate::name::plural(request.rules.len(), "rule");
         let change = self.policy_change(request);
         if self.is_repeat {
-            let differs =
-                "it differs from the tenant's policy, which a repeated takeover does not change";
+            let differs = "the imported policy differs from the tenant's policy, and only the first \
+                 takeover sets the policy; to change it, use `cvlanctl policy apply`";
             match change {
                 Ok(None) => self.note(KEPT, "policy", &name, ""),
                 Ok(Some(_)) | Err(_) => self.note(SKIPPED, "policy", &name, differs),

@@ -108,7 +108,8 @@ impl Takeover<'_> {
                 id,
                 tokens: Vec::new(),
             }))?;
-            return Ok("disabled, because this identity was disabled or denied here, and deleted"
+            return Ok("disabled, because this account belonged to a deleted user here who was \
+                disabled, or whom a rule still restricts"
                 .to_owned());
         }
 
@@ -149,7 +150,8 @@ impl Takeover<'_> {
             if current.is_some_and(|(current, users)| current.users.iter().eq(&users)) {
                 self.note(KEPT, "group", &group.name, "");
             } else {
-                let detail = "its users differ here, and a repeated takeover changes no group";
+                let detail = "the existing group has different users, and a repeated takeover \
+                    changes no group; edit it with `cvlanctl group`";
                 self.note(SKIPPED, "group", &group.name, detail);
             }
         }

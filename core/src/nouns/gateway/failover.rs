@@ -257,8 +257,9 @@ pub(crate) fn set(
         check_vrouter(tenant_state, gateway, vrouter)?;
         if state.hosted.contains_key(&(vrouter.id, gateway.number)) {
             let detail = format!(
-                "UDP port {} of vrouter {} is used by another gateway, and a gateway needs the \
-                 same port offset on both vrouters; choose a vrouter with fewer gateways",
+                "UDP port {} of vrouter {} is used by another gateway. This gateway needs that \
+                 port, because its offset from the --endpoint port must be equal on both \
+                 vrouters; choose a vrouter with fewer gateways",
                 vrouter.endpoint(gateway.number).rsplit(':').next().unwrap_or_default(),
                 vrouter.name
             );

@@ -23,8 +23,9 @@ impl Gateway {
 /// The warning about one of [`Gateway::offline_vpps`].
 pub fn offline_vpp_warning(vrouter: &str) -> String {
     format!(
-        "vrouter {vrouter} is offline, and its VPP may still forward by its last configuration, \
-         also for revoked nodes; reconnect its vrouterd, or stop its VPP"
+        "vrouter {vrouter} is offline, and its VPP may still forward traffic with its last \
+         configuration, even for nodes that were revoked since; reconnect its vrouterd, or stop \
+         its VPP"
     )
 }
 

@@ -77,7 +77,8 @@ pub(crate) fn check_network(
 /// VPP forwards packets unmodified, in both directions.
 pub(crate) fn check_forwarding_options(options: ForwardingOptions) -> Result<(), Rejection> {
     if options.masquerade == Some(true) {
-        let detail = "any NAT is configured by VPP's operator; disable masquerading for this route";
+        let detail = "a gateway does not masquerade; disable masquerading for this route, and \
+            configure NAT in VPP itself if you need it";
         return Err(Rejection::invalid("masquerade_invalid", detail));
     }
     if options.inbound == Some(false) {

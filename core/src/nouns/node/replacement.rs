@@ -77,7 +77,8 @@ pub(super) fn find_replaced<'t>(
     let machine = node.enrolment.as_ref().map(|enrolment| (node.id, enrolment.token));
     if machine.is_none() || machine != token.replaced_machine() {
         let detail = format!(
-            "another machine or device became {} after this token was created; ask for a new token",
+            "another machine or device took the name {} after this token was created; ask for a \
+             new token",
             node.name
         );
         return Err(Rejection::conflict("node_exists", detail));

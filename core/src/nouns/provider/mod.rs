@@ -159,8 +159,8 @@ fn update(
     }
     if differs(&request.issuer, &old.issuer) || differs(&request.subject_claim, &old.subject_claim)
     {
-        let remedy = "another issuer or subject claim could give their accounts to others; create \
-                      a second provider and move them with `cvlanctl user link`";
+        let remedy = "changing the issuer or subject claim could let other people log in as these \
+            users; create a second provider and move the users to it with `cvlanctl user link`";
         check_no_users(state, provider, remedy)?;
     }
     let new = changed_settings(state, meta, &old, change)?;

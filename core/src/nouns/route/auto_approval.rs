@@ -72,7 +72,8 @@ impl Route {
         let router = tenant.approved_router(self).filter(|_| self.awaits_approval)?;
         let deletion = tenant.route_deletions(router, self.prefix).next()?;
         Some(format!(
-            "event {} deleted the route to {}, so autoApprovers does not apply; only an administrator can approve this one",
+            "event {} deleted the route to {}, so autoApprovers does not apply to this offer; \
+             only an administrator can approve it, with `cvlanctl route approve`",
             deletion.seq, deletion.key.detail
         ))
     }
@@ -114,7 +115,12 @@ pub fn approvals_warning(tenant: &TenantState, policy: &Policy) -> Option<String
         offers.push(format!("{} more", rest.len()));
     }
     let list = offers.join(", ");
-    (!offers.is_empty()).then(|| format!("autoApprovers approves these waiting routes afterwards, and rules then apply to them: {list}"))
+    (!offers.is_empty()).then(|| {
+        format!(
+            "after this change, autoApprovers approves these waiting routes, and nodes can use \
+             them as the access rules allow: {list}"
+        )
+    })
 }
 
 #[cfg(test)]

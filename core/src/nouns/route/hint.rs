@@ -128,10 +128,15 @@ impl TenantState {
         policy.rules.values().find_map(|rule| {
             let ends = [&rule.pairs.from, &rule.pairs.to];
             let (named, mapped) = ends.into_iter().find_map(|end| {
-                find_gap(policy, map, if rule.effect == Effect::Deny { &end.any_of } else { &end.except })
+                find_gap(
+                    policy,
+                    map,
+                    if rule.effect == Effect::Deny { &end.any_of } else { &end.except },
+                )
             })?;
             Some(format!(
-                "rule {} restricts {named}, but not the same hosts as {mapped}; add subnet:{mapped} to that rule",
+                "rule {} restricts {named}, but the same hosts are also reachable as {mapped}, \
+                 which the rule does not restrict; add subnet:{mapped} to that rule",
                 rule.name
             ))
         })

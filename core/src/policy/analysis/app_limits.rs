@@ -69,9 +69,9 @@ pub fn open_connections(
     let are_peers = !forward.is_empty() || !back.is_empty();
     (are_peers && !forward.covers(&Ports::all())).then(|| {
         format!(
-            "between the apps {} and {}, rules stop only new connections; open connections \
-             continue, and Tailscale's own PeerAPI port stays reachable; to end both, allow no \
-             port in either direction, or disable one app",
+            "between the apps {} and {}, rules stop only new connections. Open connections \
+             continue, and the port of Tailscale's built-in services (PeerAPI) stays reachable. \
+             To block these too, allow no port in either direction, or disable one app",
             (&one.name).min(&other.name),
             (&one.name).max(&other.name)
         )
@@ -125,8 +125,8 @@ pub fn unreached_warning(names: Vec<&str>) -> Option<String> {
     let noun = if names.len() == 1 { "app" } else { "apps" };
     (!names.is_empty()).then(|| {
         format!(
-            "this change does not reach the {noun} {} yet; an app without a live controller keeps its last peers and \
-             rules until it reconnects",
+            "this change does not reach the {noun} {} yet; an app that is not connected to a \
+             controller keeps its last peers and rules until it reconnects",
             list_names(names)
         )
     })
@@ -146,8 +146,8 @@ fn truncated_list(
     let compiler = Compiler::new(tenant, cvlan, policy, 0);
     let router = routers.find(|app| compiler.allow_list(app).is_truncated)?;
     let detail = format!(
-        "app {} needs more than {ALLOW_ENTRIES_MAX} filter entries, so it drops some allowed connections; run the agent \
-         on this router",
+        "app {} needs more than {ALLOW_ENTRIES_MAX} filter entries for the access rules, so it \
+         drops some allowed connections; run the CVLAN agent instead of Tailscale on this router",
         router.name
     );
     Some(node_warning(router.id, detail))
@@ -156,8 +156,9 @@ fn truncated_list(
 fn exposed_exit_node(tenant: &TenantState, app: &Node) -> Option<v1::PolicyWarning> {
     tenant.routes_via(app.id).find(|(route, is_active)| *is_active && !route.is_network())?;
     let detail = format!(
-        "exit node {} is an app, so rules for the internet may also open its own public addresses; run the agent on \
-         it, or block them in its firewall",
+        "exit node {} is an app, so a rule that allows the internet may also allow connections to \
+         the exit node's own public addresses. Block those in its firewall, or run the CVLAN \
+         agent there instead of Tailscale",
         app.name
     );
     Some(node_warning(app.id, detail))
@@ -180,8 +181,8 @@ fn unfiltered_subnets(tenant: &TenantState, app: &Node) -> Vec<v1::PolicyWarning
     let warnings = routes.map(|(route, _)| {
         format!(
             "app {} does not stop hosts in {prefix} from connecting to machines and devices where \
-             the rules allow it, although the route lacks --inbound; deny subnet:{prefix} if \
-             needed, then set --inbound on the route to end this warning",
+             the rules allow it, although the route lacks --inbound. To block those hosts, add a \
+             deny rule from subnet:{prefix}. To end this warning, set --inbound on the route",
             app.name,
             prefix = route.prefix
         )

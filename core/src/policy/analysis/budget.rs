@@ -91,8 +91,8 @@ fn check_entries(
             return Ok(());
         }
         let detail = format!(
-            "the policy and the routes exceed the analysis budget of {max} {what}; aggregate prefixes, \
-             and merge rules that differ only in their subnets"
+            "the policy and the routes are too complex to check: they need more than {max} \
+             {what}; aggregate prefixes, and merge rules that differ only in their subnets"
         );
         Err(Rejection::conflict("policy_too_complex", detail))
     };

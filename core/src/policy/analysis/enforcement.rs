@@ -18,11 +18,10 @@ const VERSION_WITHOUT_RULES: &str = "0.1.";
 /// The versions of vrouterd that enforce them only in the software data plane.
 const VERSION_WITHOUT_ACLS: &str = "0.2.";
 /// How VPP's ACLs differ from the filter of the software data plane.
-const VPP_DIFFERENCES: &str = "unsolicited TCP replies, UDP fragments and ICMP errors pass from \
-    allowed destinations; a revoked flow can continue if the opposite direction is allowed; changes \
-    can interrupt UDP replies, and TCP from low to high ports; TCP fragments are dropped, as are \
-    other IPv6 protocols unless all ports are open; with very large groups, ping can fail and \
-    unsolicited replies reach any host; receivers must discard malformed IPv6 fragments";
+const VPP_DIFFERENCES: &str = "VPP passes some packets that the rules do not allow, such as \
+    unsolicited replies, and drops some that they allow, such as TCP fragments. A rule change can \
+    interrupt an allowed connection, or leave a revoked one open. Check \"Access rules on VPP\" \
+    in docs/reference/gateways.md for the cases that affect your traffic";
 /// Maximum number of gateways with a warning each, and of sites in one warning.
 const LISTED_MAX: usize = 10;
 
@@ -73,7 +72,13 @@ fn vpp_warning(
         .filter(|gateway| uses_vpp(gateway))
         .filter_map(|gateway| tenant.cvlans.get(&gateway.cvlan));
     let names: Vec<&str> = cvlans.map(|cvlan| &*cvlan.record.name).collect();
-    (!names.is_empty()).then(|| format!("VPP enforces the rules on the gateway of {}, with these differences: {VPP_DIFFERENCES}", list_names(names)))
+    (!names.is_empty()).then(|| {
+        format!(
+            "VPP enforces the rules on the gateway of {}, with these differences from other \
+             nodes: {VPP_DIFFERENCES}",
+            list_names(names)
+        )
+    })
 }
 
 /// The sentences of [`findings`].

@@ -93,7 +93,8 @@ impl<'s> Evidence<'s> {
         let formers =
             hosts.filter_map(|host| evaluator.recording.former(host)).filter(|it| !it.is_continued);
         let names = BTreeSet::from_iter(formers.map(|former| &former.node.name));
-        let text = "the earlier traffic of these nodes counts for their former owner or tags";
+        let text = "these nodes had another owner or other tags, and their earlier traffic counts \
+            for their former owner or tags";
         (!names.is_empty()).then(|| format!("{text}: {}", name_all(names.iter())))
     }
 }

@@ -53,7 +53,7 @@ pub fn suggest(names: &Names<'_>, recording: &Recording, now_ms: u64) -> v1::Pol
     let evidence = Evidence::collect(&evaluator, &vocabulary);
     let mut warnings = evidence.warnings.clone();
     if recording.is_lost(names.tenant) {
-        let cause = "the records of a part of this time are missing, so the policy is unchanged";
+        let cause = "flow logs are missing for a part of this period, so the policy is unchanged";
         return suggester.unchanged(vec![format!(
             "{cause}; use --since to start after the gap, which ignores the earlier traffic"
         )]);
@@ -273,7 +273,8 @@ impl<'s> Suggester<'s> {
             (KEPT_UNLOGGED, named(&|it| it.purpose == Purpose::Unlogged)),
             (KEPT_UNOBSERVED, named(&|it| it.purpose == Purpose::Unobserved)),
             (
-                "with `all`, for too many ports or for protocols other than TCP and UDP",
+                "that allow `all`, because the traffic used too many ports, or protocols other \
+                 than TCP and UDP",
                 named(&opens_all),
             ),
         ];

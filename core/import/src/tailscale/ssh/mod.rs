@@ -117,7 +117,9 @@ impl<'p> Converter<'p> {
             }
             notes.extend(strict.iter().find(|it| logins.is_overruled(entry, it)).map(|other| {
                 format!(
-                    "SSH rule ssh-{} is narrowed, because the stricter ssh-{} can take precedence; review its exceptions and checks",
+                    "SSH rule ssh-{} is narrowed, because the stricter ssh-{} can take precedence \
+                     for the same logins in Tailscale; check that the converted rules allow the \
+                     logins that you need",
                     entry.number, other.number
                 )
             }));
@@ -183,7 +185,8 @@ impl<'p> Converter<'p> {
                         self.add_ssh_test(test.position.line, logins, expect)?;
                     }
                     _ => {
-                        let why = "the converted rules may decide that login more strictly";
+                        let why = "the converted rules may be stricter than Tailscale's for that \
+                            login";
                         self.note(test, format!("the SSH test of {account:?} is skipped: {why}"));
                     }
                 }

@@ -271,8 +271,9 @@ impl<'s> Directory<'s> {
             return Ok(());
         }
         let detail = format!(
-            "user {} has nodes, groups, rules or a role from an administrator, and has not logged in \
-             at this provider yet; change the external name with `cvlanctl user link`",
+            "the directory cannot rename user {} before the first login, because another person \
+             could get the user's nodes, groups, rules or role; change the external name with \
+             `cvlanctl user link`",
             user.name
         );
         Err(Rejection::conflict("rename_needs_link", detail))

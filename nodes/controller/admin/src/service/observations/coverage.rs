@@ -235,8 +235,8 @@ fn gap_warning(cause: &str, gaps: &[&v1::FlowGap], queried: Queried) -> String {
         GAP_CLOCK => format!(
             "the clock of {names} was wrong between {since} and {until}, so its times may be inexact"
         ),
-        LOSS_CRASH => incomplete("the reporter stopped without saving its counters"),
-        LOSS_SPOOL_FULL => incomplete("the reporter could not keep its unsent records"),
+        LOSS_CRASH => incomplete("the node stopped without saving its counters"),
+        LOSS_SPOOL_FULL => incomplete("the node could not keep its unsent records"),
         LOSS_LIMIT => incomplete("there were too many conversations to record"),
         _ => incomplete("there are too many conversations for one query; narrow it"),
     }

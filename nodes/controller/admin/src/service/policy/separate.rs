@@ -100,8 +100,8 @@ fn check_lossless(losses: &[v1::PolicyDifference]) -> Result<(), Rejection> {
     let mut shown: Vec<String> = losses.iter().take(LOSSES_SHOWN_MAX).map(describe).collect();
     shown.extend((losses.len() > LOSSES_SHOWN_MAX).then(|| "and more".to_owned()));
     let detail = format!(
-        "the switch would block: {}. Nothing was changed; make the rules match all routers or \
-         exit nodes, or force the switch",
+        "the switch to `routers: separate` would block: {}. Nothing was changed; make the rules \
+         match all routers or exit nodes, or force the switch",
         shown.join("; ")
     );
     Err(Rejection::conflict("policy_loses_access", detail))

@@ -10,12 +10,15 @@ const NAME_ACCOUNT: &str = "name the account in an SSH rule";
 pub(super) fn own_name_warnings(view: &View, [from, to]: [&Node; 2]) -> Vec<String> {
     let [source, server] = [from, to].map(|node| Subject::new(&view.tenant, node));
     let rules = Vec::from_iter(view.policy.ssh_rules_between(&source, &server, view.now_ms));
-    let mut warnings = Vec::from_iter(rules.iter().find(|it| it.has_literal_own_name()).map(|rule| {
-        format!(
-            "SSH rule {} is from version 0.4, and means an account called own-name; for the owner's user name, rename the rule",
-            rule.name
-        )
-    }));
+    let mut warnings =
+        Vec::from_iter(rules.iter().find(|it| it.has_literal_own_name()).map(|rule| {
+            format!(
+                "SSH rule {} is from version 0.4, so own-name in it means an account that is \
+                 literally called own-name. To make it mean the user name of the source's owner, \
+                 rename the rule",
+                rule.name
+            )
+        }));
     if rules.iter().any(|rule| rule.has_own_name()) {
         warnings.extend(source_warning(view, from));
         warnings.extend((!view.tenant.applies_own_name(to)).then(|| server_warning(to)));

@@ -111,7 +111,11 @@ impl Requested {
             "check"
         };
         if verdict == "check" && from.owner.is_none() {
-            found.warnings.push(format!("{} has no owner, so it cannot pass a check", from.name));
+            found.warnings.push(format!(
+                "{} has no owner, so it cannot pass a check: the SSH rule requires a recent login \
+                 of the node's owner. Give the node an owner, or add an SSH rule without a check",
+                from.name
+            ));
         }
         if verdict != "allow" {
             found.warnings.extend(own_name_warnings(view, [from, to]));

@@ -101,8 +101,10 @@ pub(in crate::service) fn check_connection(
     let found = Configs::new(state, tenant).state_of(device)?;
     let ConfigState::Outdated(changes) = &found else {
         let matters = found == ConfigState::Unknown && (!is_direct || address.is_some());
-        let text =
-            format!("the WireGuard file of {name} is not on record, so it may lack newer settings");
+        let text = format!(
+            "the WireGuard file of {name} is not on record, so the controller cannot tell whether \
+             it is up to date"
+        );
         return matters.then_some(Finding { blocks: false, text, remedy });
     };
     let issued = device.details.config();

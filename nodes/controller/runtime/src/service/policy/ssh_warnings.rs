@@ -28,23 +28,28 @@ pub fn login_warnings(names: &Names<'_>, sources: &[&Node], servers: &[&Node]) -
 fn source_warning(names: &Names<'_>, node: &Node, trusting: Option<&Node>) -> Option<String> {
     let effect = match names.state.ssh_source(names.tenant, node) {
         SshSource::Vouches if names.tenant.lacks_ssh_rule(node.id) => &format!(
-            "has not received its SSH rule, so {} refuses its identity for now",
+            "has not received its SSH rule yet, so {} refuses its logins by SSH rules; check that \
+             it is connected to a controller",
             trusting?.name
         ),
         SshSource::Vouches => return None,
         SshSource::Refused => {
-            "cannot log in by identity, because its containers could then log in as this machine; \
-             upgrade CVLAN and restart cvland there"
+            "cannot log in by identity (by SSH rules, without a key), because its agent cannot \
+             stop its containers from logging in as this machine; upgrade CVLAN and restart \
+             cvland there"
         }
         SshSource::Shared if node.runs_agent() => {
-            "shares its identity until it is upgraded: with an agent of 0.4, its containers can use a new SSH rule until the machine has received that rule"
+            "shares its identity until it is upgraded, because it runs an agent of 0.4. Its \
+             containers can log in by a new SSH rule until the machine has received that rule; \
+             upgrade CVLAN and restart cvland there"
         }
         SshSource::Shared if node.reached == Reached::Directly => {
             "shares its identity with the hosts behind its NAT: they can log in as this node, \
              because it has no agent to tell their connections from its own"
         }
         SshSource::Shared => {
-            "shares its identity with any later holder of its address, until its gateway's vrouter is upgraded"
+            "shares its identity with any later holder of its address, which could then log in by \
+             SSH as this node; upgrade its gateway's vrouter"
         }
     };
     Some(format!("{} {effect}", node.name))

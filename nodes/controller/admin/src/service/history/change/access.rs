@@ -152,8 +152,8 @@ fn check_known(access: &v1::PolicyPreview) -> Result<(), Problem> {
     if access.enforced {
         return Ok(());
     }
-    let detail = "this change exceeds the analysis budget, so the access that nodes gain or lose cannot be \
-     counted; split it, or omit --max-gained and --max-lost";
+    let detail = "this change is too complex to count the access that nodes gain or lose; split \
+        it, or omit --max-gained and --max-lost";
     Err(Problem::new(StatusCode::CONFLICT, "policy_too_complex", detail))
 }
 

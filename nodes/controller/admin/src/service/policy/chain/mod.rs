@@ -81,7 +81,9 @@ pub fn get(cx: &CallContext) -> Reply<v1::Chain> {
     let path = |(one, other)| match is_transit && !is_site_to_site {
         true => broken(
             NO_TRANSIT.to_owned(),
-            "install the agent on one of the two hosts, or translate both subnets".to_owned(),
+            "install the agent on one of the two hosts, or publish both subnets under other \
+             prefixes with `cvlanctl route update --as`"
+                .to_owned(),
         ),
         false => check_path(live, state, tenant, one, other),
     };

@@ -50,7 +50,11 @@ pub(super) async fn request<Reply>(
     let mut replies = Vec::new();
     while !members.voters.iter().all(|set| set.intersection(&agreed).count() * 2 > set.len()) {
         let Some(response) = pending.next().await else {
-            return Err("no majority of the voters is available for the webhook's position".into());
+            return Err(
+                "cannot track which messages the webhook has sent, because no majority of the \
+                 voters is available"
+                    .into(),
+            );
         };
         if let Some((id, bytes)) = response
             && let Some(reply) = parse(&bytes)
