@@ -29,6 +29,8 @@ const COST_MIN: Duration = Duration::from_millis(5);
 /// The controller is idle if it uses at most one tick in this time.
 const IDLE_INTERVAL: Duration = Duration::from_millis(200);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
+/// The agents are idle if they read at most this much in [`IDLE_INTERVAL`]. Heartbeats never stop.
+const IDLE_BYTES_MAX: usize = 64 << 10;
 /// The exit status of `cvlanctl plan` if there are changes.
 const HAS_CHANGES: i32 = 3;
 /// Hides the nodes from the agents while the tenant is filled.
@@ -38,7 +40,13 @@ const FIRST_RULES: &str =
 /// The controller's CPU time for each command.
 type Costs = Vec<(&'static str, Duration)>;
 
-/// The largest ratio between a command's costs at the two sizes. Each key has both, in milliseconds.
+struct TenantCosts {
+    commands: Costs,
+    /// The bytes that all agents received during `policy apply`.
+    policy_apply_bytes: usize,
+}
+
+/// The largest ratio between a command's costs at the two sizes. A command's key has both, in milliseconds.
 pub(super) fn growth(bench: &Bench) -> anyhow::Result<Sample> {
     compare_sizes(bench, NODES)
 }
@@ -51,7 +59,9 @@ fn compare_sizes(bench: &Bench, default_nodes: usize) -> anyhow::Result<Sample> 
     let large = measure_tenant(bench, nodes)?;
 
     let mut sample = Sample::new(0.0, vec![("nodes", format!("{}/{nodes}", nodes / FACTOR))]);
-    for ((name, small), (_, large)) in small.into_iter().zip(large) {
+    let bytes = format!("{}/{}", small.policy_apply_bytes, large.policy_apply_bytes);
+    sample.keys.push(("policy_apply_bytes", bytes));
+    for ((name, small), (_, large)) in small.commands.into_iter().zip(large.commands) {
         sample.keys.push((name, format!("{}/{}", small.as_millis(), large.as_millis())));
         let ratio = large.div_duration_f64(small.max(COST_MIN));
         if ratio > sample.value {
@@ -62,21 +72,36 @@ fn compare_sizes(bench: &Bench, default_nodes: usize) -> anyhow::Result<Sample> 
     Ok(sample)
 }
 
-fn measure_tenant(bench: &Bench, nodes: usize) -> anyhow::Result<Costs> {
+fn measure_tenant(bench: &Bench, nodes: usize) -> anyhow::Result<TenantCosts> {
     let dir = bench.dir()?;
     let controller = Controller::start(dir.path(), "127.0.0.1")?;
     let tenant = VariedTenant { nodes, agents: nodes / 10 };
     on_tokio(async {
         // The agents run on the runtime's workers, so this thread may block.
-        ConnectedFleet::connect(&controller, tenant.agents, Some(FIRST_RULES)).await?;
+        let fleet = ConnectedFleet::connect(&controller, tenant.agents, Some(FIRST_RULES)).await?;
         let mut admin = Admin { controller: &controller, dir: dir.path(), costs: Vec::new() };
         admin.fill(&tenant)?;
         assign_owners(&controller, nodes).await?;
+        let policy_apply_bytes = admin.apply_policy(&tenant, &fleet)?;
         admin.run_everyday_commands(&tenant)?;
         admin.load_web_ui().await?;
         admin.run_with_wide_ranges(&tenant)?;
-        Ok(admin.costs)
+        Ok(TenantCosts { commands: admin.costs, policy_apply_bytes })
     })
+}
+
+/// The agents may still be reading from their sockets when the controller is already idle.
+fn received_bytes_when_idle(fleet: &ConnectedFleet) -> anyhow::Result<usize> {
+    let deadline = Instant::now() + IDLE_TIMEOUT;
+    while Instant::now() < deadline {
+        let before = fleet.received_bytes();
+        std::thread::sleep(IDLE_INTERVAL);
+        let after = fleet.received_bytes();
+        if after - before <= IDLE_BYTES_MAX {
+            return Ok(after);
+        }
+    }
+    bail!("the agents are still reading after {IDLE_TIMEOUT:?}")
 }
 
 /// Makes `acme` a varied tenant with its policy. All of its nodes are machines, and have registered.
@@ -254,10 +279,21 @@ impl Admin<'_> {
         Ok(())
     }
 
-    fn run_everyday_commands(&mut self, tenant: &VariedTenant) -> anyhow::Result<()> {
+    /// Returns the bytes that the agents received.
+    fn apply_policy(
+        &mut self,
+        tenant: &VariedTenant,
+        fleet: &ConnectedFleet,
+    ) -> anyhow::Result<usize> {
         self.write("policy.json", &tenant.policy().to_string())?;
         self.measure("policy_preview", "policy preview -f policy.json")?;
+
+        let before = received_bytes_when_idle(fleet)?;
         self.measure("policy_apply", "policy apply -f policy.json")?;
+        Ok(received_bytes_when_idle(fleet)? - before)
+    }
+
+    fn run_everyday_commands(&mut self, tenant: &VariedTenant) -> anyhow::Result<()> {
         self.measure("export", "export --out settings/")?;
         let policy: Value = serde_json::from_slice(&self.run("policy show -o json")?)?;
         let moment =

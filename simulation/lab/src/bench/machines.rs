@@ -207,6 +207,11 @@ impl ConnectedFleet {
         Ok(Self { fleet, bearer, registered, cpu, kib })
     }
 
+    /// The bytes that all machines have read from their streams, without TLS.
+    pub(super) fn received_bytes(&self) -> usize {
+        self.fleet.bytes.load(Relaxed)
+    }
+
     /// Creates a device with the `nth` name of [`CHANGES`] and returns the time until all machines
     /// have received it.
     async fn create_device(&self, controller: &Controller, nth: usize) -> anyhow::Result<Duration> {
