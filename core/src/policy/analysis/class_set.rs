@@ -46,6 +46,15 @@ impl ClassSet {
         self.0.iter_mut().zip(&more.0).for_each(|(word, more)| *word |= more);
     }
 
+    /// Adds the result of a bitwise `operation` on five sets, without an intermediate set.
+    pub(super) fn add_combined(&mut self, sets: [&Self; 5], operation: impl Fn([u64; 5]) -> u64) {
+        let [a, b, c, d, e] = sets;
+        let operands = a.0.iter().zip(&b.0).zip(&c.0).zip(&d.0).zip(&e.0);
+        for (word, ((((a, b), c), d), e)) in self.0.iter_mut().zip(operands) {
+            *word |= operation([*a, *b, *c, *d, *e]);
+        }
+    }
+
     pub(super) fn and(&self, other: &Self) -> Self {
         self.combine(other, |one, other| one & other)
     }

@@ -105,21 +105,33 @@ impl Layers {
         self.0.iter().skip(Layer::Open as usize).flatten()
     }
 
-    pub(super) fn hits(&self, none: &ClassSet) -> ClassSet {
-        let set = |layer| self.get(layer).unwrap_or(none);
-        let open = set(Layer::Allow).without(set(Layer::Deny));
-        let other_open = || set(Layer::OtherAllow).without(set(Layer::OtherDeny));
+    /// Adds the destinations that a probe hits. The empty set `none` stands in for a missing layer.
+    pub(super) fn add_hits_to(&self, hits: &mut ClassSet, none: &ClassSet) {
+        self.add_probed_to(hits, none, Layer::Open, |open, _| open);
+        self.add_probed_to(hits, none, Layer::Closed, |open, _| !open);
+        self.add_probed_to(hits, none, Layer::NewlyOpen, |open, other_open| open & !other_open);
+        self.add_probed_to(hits, none, Layer::NewlyClosed, |open, other_open| !open & other_open);
+    }
 
-        let mut hits = set(Layer::Open).and(&open);
-        if let Some(probed) = self.get(Layer::Closed) {
-            hits.add(&probed.without(&open));
-        }
-        if let Some(probed) = self.get(Layer::NewlyOpen) {
-            hits.add(&probed.and(&open).without(&other_open()));
-        }
-        if let Some(probed) = self.get(Layer::NewlyClosed) {
-            hits.add(&probed.without(&open).and(&other_open()));
-        }
-        hits
+    /// `select` gets one word of the open destinations in the evaluated state, and in the other state.
+    fn add_probed_to(
+        &self,
+        hits: &mut ClassSet,
+        none: &ClassSet,
+        probe: Layer,
+        select: impl Fn(u64, u64) -> u64,
+    ) {
+        let Some(probed) = self.get(probe) else { return };
+        let set = |layer| self.get(layer).unwrap_or(none);
+        let sets = [
+            probed,
+            set(Layer::Allow),
+            set(Layer::Deny),
+            set(Layer::OtherAllow),
+            set(Layer::OtherDeny),
+        ];
+        hits.add_combined(sets, |[probed, allow, deny, other_allow, other_deny]| {
+            probed & select(allow & !deny, other_allow & !other_deny)
+        });
     }
 }

@@ -81,10 +81,13 @@ impl Evaluation<'_> {
         let has_cause = layers.has_cause()
             || inside().any(|it| Layer::CAUSES.contains(&it.layer))
             || bands.iter().any(|band| band.has_cause);
+        if !has_cause {
+            return;
+        }
         let has_probe = self.has_pending_probe(&layers)
             || inside().any(|it| it.layer.is_probe() && !self.is_done(&it.destinations))
             || bands.iter().any(|band| band.has_probe && self.has_pending_probe(&band.layers));
-        if !has_cause || !has_probe {
+        if !has_probe {
             return;
         }
 
@@ -102,9 +105,10 @@ impl Evaluation<'_> {
             {
                 halves.reverse();
             }
-            for half in halves.into_iter().flatten() {
-                self.descend(half, &partial, layers.clone());
-            }
+            // The second half owns the layers, so it can extend their sets without copying them.
+            let [first, second] = halves;
+            self.descend(first.unwrap_or_default(), &partial, layers.clone());
+            self.descend(second.unwrap_or_default(), &partial, layers);
             return;
         }
 
@@ -113,10 +117,13 @@ impl Evaluation<'_> {
             return;
         }
         yield_point();
-        let hits = layers.hits(&self.none);
-        self.hits.add(&hits);
         if let Some(partition) = &mut self.partition {
+            let mut hits = self.none.clone();
+            layers.add_hits_to(&mut hits, &self.none);
+            self.hits.add(&hits);
             partition.add(start..end, hits);
+        } else {
+            layers.add_hits_to(&mut self.hits, &self.none);
         }
     }
 
@@ -140,7 +147,7 @@ impl Evaluation<'_> {
                 // Later bands of a run add only probes.
                 layers.add_from(if at == 0 { Layer::Allow } else { Layer::Open }, &band.layers);
             }
-            self.hits.add(&layers.hits(&self.none));
+            layers.add_hits_to(&mut self.hits, &self.none);
             has_own_probe = self.has_pending_probe(own);
         }
     }
