@@ -6,7 +6,7 @@
 //! `same-cvlan` and `same-user` depend on the pair, so an end has one set for each [`Case`].
 
 use crate::id::{CvlanId, NodeId, UserId};
-use crate::policy::analysis::class_set::{ClassSet, WORD_BITS};
+use crate::policy::analysis::class_set::{ClassSet, WORD_BITS, Word};
 use crate::policy::classes::{Bits, Class, Classes, sole_node};
 use crate::policy::conditions::{Entry, Position, number_in_position};
 use crate::policy::interrupt::yield_point;
@@ -93,6 +93,9 @@ pub(super) struct Profile {
 /// The entries that match a class as a source and as a destination, by case.
 type MatchingEntries = [[OnceCell<Bits>; 2]; CASES];
 
+/// One word of each entry's sources and of its destinations, by case.
+type EntryWords = [[OnceCell<Vec<u64>>; 2]; CASES];
+
 /// The areas of all entries in one state of a tenant.
 pub(super) struct Matrix {
     /// By entry.
@@ -104,6 +107,8 @@ pub(super) struct Matrix {
     by_owner: OnceCell<HashMap<UserId, Vec<usize>>>,
     /// By class, filled on demand.
     matching: Vec<OnceCell<Box<MatchingEntries>>>,
+    /// By word of classes, filled on demand. Copied, because the entries' own sets are scattered in memory.
+    entry_words: Vec<EntryWords>,
 }
 
 impl Matrix {
@@ -152,6 +157,7 @@ impl Matrix {
             by_cvlan,
             by_owner: OnceCell::new(),
             matching: vec![OnceCell::new(); len],
+            entry_words: vec![EntryWords::default(); len.div_ceil(WORD_BITS)],
         }
     }
 
@@ -214,15 +220,27 @@ impl Matrix {
         let [from, to] = self.matching.get(class)?.get_or_init(Box::default).get(case)?;
         let cached = if is_source { from } else { to };
         Some(cached.get_or_init(|| {
+            let words = self.entry_words_at(class, case, is_source).unwrap_or_default();
+            let bit = Word::of(class).bits;
             let mut entries = Bits::with_capacity(self.areas.len());
-            for (at, area) in self.areas.iter().enumerate() {
-                let column = if is_source { &area.from } else { &area.to };
-                if column.in_case(case).contains(class) {
+            for (at, word) in words.iter().enumerate() {
+                if word & bit != 0 {
                     entries.insert(at);
                 }
             }
             entries
         }))
+    }
+
+    /// For each entry, the word of its sources or destinations that has `class`.
+    fn entry_words_at(&self, class: usize, case: Case, is_source: bool) -> Option<&[u64]> {
+        let [from, to] = self.entry_words.get(class / WORD_BITS)?.get(case)?;
+        let cached = if is_source { from } else { to };
+        let word = |area: &Area| {
+            let column = if is_source { &area.from } else { &area.to };
+            column.in_case(case).word_of(class)
+        };
+        Some(cached.get_or_init(|| self.areas.iter().map(word).collect()).as_slice())
     }
 }
 
