@@ -163,16 +163,14 @@ impl<'s> Summary<'s> {
                 sets.push((Reverse(self.counter.count_between(from, to)), kind, to, from));
             }
         }
-        sets.sort_unstable();
+        keep_first_sorted(&mut sets, REPORTED_MAX);
 
         let differences =
-            sets.into_iter().take(REPORTED_MAX).map(|(Reverse(pairs), (ports, _), to, from)| {
-                Difference {
-                    from: self.describe(from.iter().copied()),
-                    to: self.describe(to.iter()),
-                    ports: Ports::clone(ports),
-                    pairs,
-                }
+            sets.into_iter().map(|(Reverse(pairs), (ports, _), to, from)| Difference {
+                from: self.describe(from.iter().copied()),
+                to: self.describe(to.iter()),
+                ports: Ports::clone(ports),
+                pairs,
             });
         differences.collect()
     }
@@ -198,5 +196,34 @@ impl<'s> Summary<'s> {
         names.sort();
         let count = classes.iter().map(|class| class.members.len()).sum();
         Machines { count, terms, names, is_external: false }
+    }
+}
+
+/// Equals sorting and then truncating, but does not sort the items that it drops.
+fn keep_first_sorted<T: Ord>(items: &mut Vec<T>, count: usize) {
+    if items.len() > count {
+        items.select_nth_unstable(count);
+        items.truncate(count);
+    }
+    items.sort_unstable();
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::rng::Rng;
+
+    #[test]
+    fn the_kept_items_are_the_first_of_a_full_sort() {
+        let mut rng = Rng(3);
+        for len in 0..3 * REPORTED_MAX {
+            let mut items = Vec::from_iter((0..len).map(|_| rng.below(200)));
+            let mut expected = items.clone();
+            expected.sort_unstable();
+            expected.truncate(REPORTED_MAX);
+
+            keep_first_sorted(&mut items, REPORTED_MAX);
+            assert_eq!(items, expected, "{len} items");
+        }
     }
 }
