@@ -300,7 +300,7 @@ pub const FAULT_KINDS: &[FaultKind] = &[
         code: SSH_UNVOUCHED,
         severity: Severity::Warning,
         listed: Listed::Never,
-        title: "SSH without vouching",
+        title: "SSH sources not confirmed",
         meaning: "The machine was upgraded, but still runs `cvland` 0.4, so its containers can use a new SSH rule until the machine has received that rule.",
         remedy: "Restart `cvland` on the machine.",
     },
