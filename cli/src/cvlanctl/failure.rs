@@ -133,8 +133,8 @@ impl Failure {
                 "this key comes from CVLAN_API_KEY; unset the variable to use the context's session"
             }
             "checkpoint_beyond" => {
-                "this controller has lost data that it returned earlier; find the cause, then \
-                 run `cvlanctl login` to reset the saved checkpoint"
+                "this controller lacks events that cvlanctl has already seen, so it may have lost \
+                 data; find the cause, then run `cvlanctl login` to accept its current state"
             }
             // The web UI shows the same details, so the flags are named here.
             "login_failed" => {

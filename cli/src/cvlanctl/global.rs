@@ -52,7 +52,8 @@ pub struct Global {
     /// Reason for the change, recorded in the event log
     #[arg(long, global = true, value_name = "TEXT")]
     pub reason: Option<String>,
-    /// Fail if the resource was changed since you read it; N is its `revision`, as `get -o json` shows it
+    /// Avoid overwriting another user's edit: make the change only if the resource is still at revision N. Take N
+    /// from the field `revision` of a command such as `cvlanctl node get web -o json`
     #[arg(long, global = true, value_name = "N")]
     pub if_revision: Option<u64>,
     /// Roll the change back after this time, such as 5m, unless you run `cvlanctl change confirm`

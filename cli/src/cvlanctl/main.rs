@@ -177,7 +177,7 @@ enum Command {
     History(commands::history::History),
     /// Undo a change, or restore the settings of an earlier moment
     Revert(commands::revert::Revert),
-    /// Compare a tenant's settings between two moments, with authors
+    /// Show which settings changed in a period, and who changed them
     Diff(commands::diff::Diff),
     /// Verify and export the event log, and fetch proofs
     #[command(subcommand)]

@@ -29,7 +29,7 @@ fn a_change_with_a_timer_is_listed_and_then_confirmed_or_rolled_back() {
 
     shell
         .run("cvlan delete office --with-nodes --yes --confirm-within 5m")
-        .fails(2, "single write");
+        .fails(2, "can roll back only one change");
     shell.run("tenant create other --confirm-within 5m").fails(1, "(rollback_impossible)");
     assert_eq!(shell.run("node list -o name").ok().out, "db\n");
 }

@@ -102,7 +102,7 @@ fn takeover_keeps_access_and_reports_the_rest() {
         "differs policy line 2 bob@ matches no user, or several",
         "differs policy line 9 SSH rule ssh-1 is skipped",
         "wider rule grant-2 (line 6) 100.64.0.3/32 matches its nodes over both",
-        "203.0.113.7/32 is open through every exit node",
+        "also allows 203.0.113.7/32 through every exit node",
         "skipped setting dns.base_domain",
     ];
     assert_contains(&take_over(&admin, "--dry-run").ok().out, &expected);

@@ -103,7 +103,7 @@ settings, and adds only what is missing. After a restore it starts the controlle
     Setup(setup::Setup),
     /// Run the systemd service as the user cvlan-api instead of root. The package and `setup` do this
     ServiceUser {
-        /// Do not check that this user can access the files referenced in /etc/cvlan/api.env
+        /// Do not check that the user cvlan-api can access the files referenced in /etc/cvlan/api.env
         #[arg(long)]
         force: bool,
     },

@@ -181,7 +181,7 @@ impl<P: VRouterPlane> Gateways<P> {
         let port = u16::try_from(u32::from(first).saturating_add(gateway.number));
         let port = port.map_err(|_| {
             format!(
-                "gateway number {} plus base port {first} exceeds the port range; start vrouterd \
+                "this gateway's UDP port ({first} + {}) would exceed 65535; start vrouterd \
                  with a lower port in --endpoint",
                 gateway.number
             )

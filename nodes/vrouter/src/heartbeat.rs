@@ -68,7 +68,8 @@ pub(crate) async fn activate_without_controller(
         sleep(STANDALONE_TIMEOUT).await;
         if was_unconfirmed && !common.may_activate_shared.get() {
             tracing::warn!(
-                "no controller is reachable; shared gateways resume their previous role"
+                "no controller is reachable; each gateway with two vrouters resumes its last role \
+                 here, active or standby"
             );
             activate_shared_gateways(common, running);
         }

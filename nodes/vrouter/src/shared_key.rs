@@ -25,7 +25,8 @@ pub(crate) fn seal(
     key: &StaticSecret,
     to: &str,
 ) -> Result<GatewaySealedKeyRequest, String> {
-    let receiver = public_key(to).ok_or("the other vrouter has no box key")?;
+    let receiver =
+        public_key(to).ok_or("the other vrouter has not registered a valid encryption key")?;
     let mut randomness = Ok(());
     let gateway = PublicKey::from(key);
     let sealed = hpke::seal(

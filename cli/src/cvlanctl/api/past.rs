@@ -34,7 +34,7 @@ impl Moment {
         let broken = || {
             Failure::new(
                 "answer_broken",
-                "the controller did not confirm that its response shows the requested moment",
+                "cannot show the past: the controller's response does not state which moment it describes",
             )
         };
         let seq = checkpoint.parse::<Checkpoint>().map_err(|_| broken())?.seq.0;

@@ -25,7 +25,7 @@ pub fn started_timer() -> Option<&'static StartedTimer> {
 
 /// The error for a command that needs several requests, which one timer cannot cover.
 pub fn several_writes(cause: &str) -> Failure {
-    Failure::usage(format!("--confirm-within covers a single write, but {cause}"))
+    Failure::usage(format!("--confirm-within can roll back only one change, but {cause}"))
 }
 
 /// Returns the path with the timer, if the request changes anything. An older controller rejects the

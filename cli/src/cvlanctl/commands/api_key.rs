@@ -84,8 +84,8 @@ pub struct Create {
 /// The scopes of a new key or trust.
 #[derive(Args)]
 pub struct Scopes {
-    /// Allow only one area of the role's permissions: network, users, flows, or provision:PROVIDER for SCIM and
-    /// `user sync`; repeatable [default: all permissions of the role]
+    /// Limit access to this part of the role's permissions: network, users, flows, or provision:PROVIDER for SCIM
+    /// and `user sync`; repeatable [default: all permissions of the role]
     #[arg(long, value_name = "SCOPE", value_delimiter = ',', requires = "role")]
     scope: Vec<String>,
 }

@@ -35,7 +35,7 @@ pub struct Safeguards {
     #[arg(long)]
     undo_revocations: bool,
     /// Do not give back access that was taken away by command or in the web UI. For example, keep a deny rule that
-    /// this change would delete. A changed flow log setting is kept too
+    /// this change would delete. Flow logs that were turned on or off in that way also stay as they are
     #[arg(long)]
     keep_restrictions: bool,
     /// Fail if more than N pairs of nodes gain access
@@ -67,7 +67,9 @@ pub fn ask_to_keep_restrictions(plan: &v1::ChangePlan, may_ask: bool) -> Result<
     if undone.is_empty() || !may_ask || !is_interactive() {
         return Ok(false);
     }
-    print_message("This would undo earlier changes that restricted access or switched flow logs:");
+    print_message(
+        "This would undo earlier changes that restricted access, or turned flow logs on or off:",
+    );
     undone.iter().for_each(|note| print_message(&note_line(note)));
     Ok(!ask_yes_no("undo them too")?)
 }
@@ -110,8 +112,8 @@ pub fn print_plan(global: &Global, plan: &v1::ChangePlan) -> Result<(), Failure>
     }
     if let count @ 1.. = count(REVOCATION_KEPT) {
         print_message(&format!(
-            "warning: {} kept, so that access is not restored; undo one with `cvlanctl revert \
-             EVENT`, or all with --undo-revocations",
+            "warning: {} kept, so the revoked nodes, keys or users do not get their access back; \
+             undo one with `cvlanctl revert EVENT`, or all with --undo-revocations",
             plural(count, "revocation")
         ));
     }

@@ -77,7 +77,7 @@ does not exist, because that text could be a password. During a flood of attempt
 An SSH login goes from the node VIA, which USER owns, to ACCOUNT on SERVER. A server that is a Tailscale app reports only \
 the attempts under SSH rules that have --check.")]
 pub struct Logins {
-    /// Only the logins of this user, or of the CI jobs of this trust; a name or an id
+    /// Only the logins of this user, by name or id. For CI jobs, give a name from `cvlanctl trust list`
     #[arg(long, value_name = "NAME")]
     user: Option<String>,
     /// Only refusals and lockouts

@@ -119,7 +119,8 @@ pub struct ProviderFlags {
     /// Lifetime of sessions and node keys, 1d to 180d [default: 30d]
     #[arg(long, value_name = "DAYS", value_parser = parse_days)]
     lifetime: Option<u32>,
-    /// Users must have authenticated at the provider within this time, such as 15m; 0 for no limit
+    /// At login, make users authenticate at the provider again unless they did so within this time, such as 15m; 0
+    /// for no limit
     #[arg(long, value_name = "TIME", value_parser = parse_max_age)]
     fresh: Option<u32>,
     /// Allow an issuer at a private or loopback address, and http; needs a superadmin

@@ -89,7 +89,9 @@ async fn add_cluster_diagnostics(
 
     let files = client.fetch(SupportFilesGet).await.map(|files| files.json);
     let files = files.unwrap_or_else(|failure| {
-        print_message(&format!("warning: the controllers' own files are missing: {failure}"));
+        print_message(&format!(
+            "warning: the archive lacks the diagnostics of the individual controllers: {failure}"
+        ));
         Value::Null
     });
     for (controller, files) in files.as_object().into_iter().flatten() {

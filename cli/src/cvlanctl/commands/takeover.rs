@@ -230,8 +230,8 @@ fn warn_of_custom_ranges(network: &v1::TakeoverNetwork) {
     for (range, usual) in ranges {
         if range.parse::<IpNet>().is_ok_and(|range| !usual.contains(&range)) {
             print_message(&format!(
-                "warning: {range} is outside {usual}; rules that name a node by such an address match it only after \
-                 you remove their `subnet:`"
+                "warning: {range} is outside {usual}; the imported rules treat its addresses as \
+                 subnets. If a rule means a node, remove `subnet:` before the node's address"
             ));
         }
     }
@@ -250,7 +250,8 @@ fn advise(report: &v1::TakeoverReport) {
     }
     if report.items.iter().any(|it| it.detail == DELETED_HERE) {
         print_message(
-            "a takeover restores no deleted node; undo the deletion with `cvlanctl revert EVENT`, or use a new tenant",
+            "nodes that were deleted in this tenant are not imported again; undo the deletion \
+             with `cvlanctl revert EVENT`, or use a new tenant",
         );
     }
 }

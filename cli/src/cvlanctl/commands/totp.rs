@@ -67,7 +67,7 @@ Users with these roles can do nothing else until they set up TOTP, with `cvlanct
         /// The complete list of roles
         #[arg(value_enum, value_delimiter = ',')]
         roles: Vec<Role>,
-        /// Require a second factor for no role
+        /// Make the second factor optional for all roles
         #[arg(long, conflicts_with = "roles")]
         none: bool,
         #[command(flatten)]

@@ -126,8 +126,7 @@ The first login whose name claim or verified address is ada@example.com becomes 
         #[command(flatten)]
         target: Target,
     },
-    /// Enable a disabled user and the user's nodes. If the user was disabled several times, this undoes all of
-    /// them, and prints each reason
+    /// Enable a disabled user and the user's nodes, even if the user was disabled for several reasons; prints each reason
     Enable {
         #[command(flatten)]
         target: Target,
@@ -343,7 +342,9 @@ impl Verb {
                 let created = client.call(UserCreate { t }, &request).await?;
                 if created.disabled() {
                     print_message(&format!(
-                        "warning: this address belonged to a deleted user who was disabled or denied, so {0} is disabled; `cvlanctl user enable {0}` admits the user",
+                        "warning: this e-mail address belonged to a deleted user who was disabled \
+                         or denied access, so {0} is disabled; `cvlanctl user enable {0}` admits \
+                         the user",
                         created.name
                     ));
                 }

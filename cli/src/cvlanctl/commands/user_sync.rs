@@ -88,7 +88,8 @@ impl UserSync {
             let names =
                 if kept.is_empty() { String::new() } else { format!(" ({})", kept.join(", ")) };
             print_message(&sanitize(&format!(
-                "warning: no column shows who is suspended, so suspended users stay disabled{names}; add a column `suspended` or `active`"
+                "warning: the file has no column that shows who is suspended, so suspended users \
+                 stay disabled{names}; add a column `suspended` or `active`"
             )));
             plan = client.call(sync(), &request).await?.message;
         }

@@ -109,7 +109,7 @@ pub(crate) async fn watch(
             if is_down {
                 found = vec![new_fault(
                     USER_DOWN,
-                    "its user has run `cvlancli down`, which lasts until `cvlancli up` there",
+                    "its user has run `cvlancli down`; to reconnect it, run `cvlancli up` on that machine",
                 )];
             }
             if shared.is_down.replace(is_down) != is_down {

@@ -38,7 +38,10 @@ pub(super) async fn serve<F: Future<Output = Reply>>(
     let listener = match listen_public(&socket_path(ctrl_socket)) {
         Ok(listener) => listener,
         Err(error) => {
-            tracing::warn!("only root can change this machine: {error}");
+            tracing::warn!(
+                "cannot open the socket for the user of `cvlancli set --operator`, so \
+                only root can change this machine: {error}"
+            );
             return std::future::pending().await;
         }
     };

@@ -200,7 +200,7 @@ async fn leave_on_exit(settings: &Settings) -> Result<()> {
     let Some(removal) = RemovalClient::new(&store)? else { return Ok(()) };
     if !removal.request_removal().await {
         tracing::warn!(
-            "this machine keeps its node; --leave-on-exit needs a reachable controller, and a token \
+            "this machine's node was not removed; --leave-on-exit needs a reachable controller, and a token \
              created with --ephemeral"
         );
         return Ok(());

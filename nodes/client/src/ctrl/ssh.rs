@@ -46,7 +46,9 @@ impl SshControl {
         let listener = match local::listen(&control_socket(cvland_socket)) {
             Ok(listener) => listener,
             Err(error) => {
-                tracing::warn!("SSH rules in check mode allow no login: {error}");
+                tracing::warn!(
+                    "cannot open the SSH control socket, so SSH rules with --check allow no login: {error}"
+                );
                 return std::future::pending().await;
             }
         };

@@ -42,7 +42,10 @@ impl AuthorityRefresh {
             };
             tokio::spawn(async {
                 if let Err(error) = request.send().await {
-                    tracing::warn!("the updater has not learned the cluster's CAs: {error}");
+                    tracing::warn!(
+                        "cannot refresh the CAs that agent updates trust, so the next \
+                        update may fail: {error}"
+                    );
                 }
             });
         }

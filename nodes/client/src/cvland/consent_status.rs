@@ -126,7 +126,8 @@ impl<T: Tunnel> Daemon<T> {
             self.admission.as_ref().map(|it| &it.mismatched).filter(|it| !it.is_empty())
         {
             let detail = format!(
-                "the controller and {FILE} differ in the key or address of {}; compare with `cvlancli lock line` there",
+                "{FILE} and the controller disagree on the key or address of {}; run `cvlancli \
+                 lock line` on each such peer, and compare its output with the file",
                 abbreviate(names, names.len())
             );
             warnings.push(warning(LOCK_MISMATCH, detail));
@@ -145,7 +146,8 @@ impl<T: Tunnel> Daemon<T> {
             let networks = list(refused.keys().chain(refused.values()).collect());
             if !networks.is_empty() {
                 let routes = abbreviate(&networks, networks.len());
-                let detail = format!("the machine has not agreed to forward {routes}; {remedy}");
+                let detail =
+                    format!("the machine's own settings do not let it forward {routes}; {remedy}");
                 warnings.push(Warning { networks, ..warning(ROUTE_REFUSED, detail) });
             }
         }

@@ -224,7 +224,10 @@ impl<T: Tunnel> Daemon<T> {
             && let Err(error) =
                 self.name_guard().install(&self.ifname, self.listen_port, Phase::Restart).await
         {
-            tracing::warn!("private names may reach the local network during the restart: {error}");
+            tracing::warn!(
+                "DNS queries for the CVLAN's names may leak to the local network \
+                during the restart: {error}"
+            );
         }
     }
 

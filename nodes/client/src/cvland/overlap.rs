@@ -264,9 +264,9 @@ impl<T: Tunnel> Daemon<T> {
         }));
         if let Some(subnet) = hidden.iter().find(|subnet| is_remote(subnet)) {
             let detail = format!(
-                "a local network hides the routed subnet {subnet}, and gets its packets \
-                 unencrypted; publish it under another prefix with `cvlanctl route update --as`, \
-                 or choose which of the two the machine uses with `cvlancli set --overlap cvlan` \
+                "packets for the routed subnet {subnet} go unencrypted to a local network with \
+                 the same addresses; give the subnet another prefix with `cvlanctl route update \
+                 --as`, or choose a network with `cvlancli set --overlap cvlan` \
                  or `local`"
             );
             let shadowed_prefix = Some(subnet.to_string());

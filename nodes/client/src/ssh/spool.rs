@@ -42,7 +42,10 @@ impl Spool<'_> {
 
         let limit = if attempt.refusal.is_empty() { ATTEMPTS_MAX } else { REFUSALS_MAX };
         if fs::read_dir(&path)?.take(limit).count() == limit {
-            return Err(io::Error::other(format!("{limit} attempts are waiting for a controller")));
+            return Err(io::Error::other(format!(
+                "the queue is full: {limit} SSH login records \
+                have not been sent to a controller yet"
+            )));
         }
         let file = path.join(format!("{}_{}", self.server, attempt.id));
         state_file::write(&file.with_extension(PARTIAL), &serde_json::to_string(attempt)?)?;

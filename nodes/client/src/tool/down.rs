@@ -29,7 +29,7 @@ pub async fn down(daemon: &DaemonLocation, duration: Option<Duration>) -> Result
         }
         (None, None) => {
             stop_failed_service(daemon).await?;
-            "until cvland starts again, with `cvlancli up` or at a boot; it did not respond, and was stopped"
+            "until you run `cvlancli up` or reboot. cvland did not respond, so it was stopped"
                 .to_owned()
         }
     };

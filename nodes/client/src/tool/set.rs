@@ -31,8 +31,8 @@ pub struct Set {
     /// Where to send packets if a subnet routed through the CVLAN lies inside the range of the local network
     #[arg(long, value_name = "WINNER", value_enum)]
     overlap: Option<OverlapMode>,
-    /// Trust the LAN that this interface is connected to now: if a routed subnet lies in its range, reach the local
-    /// hosts instead. The LAN is recognised by its default gateway
+    /// Trust the LAN that this interface is connected to now. If a routed subnet lies inside its range, packets for
+    /// that subnet go to the LAN instead of the tunnel. The LAN is recognised by its default gateway
     #[arg(long, value_name = "INTERFACE")]
     trust_network: Option<String>,
     /// Stop trusting the LAN whose default gateway has this IP or MAC address; `cvlancli set` lists the known
@@ -101,7 +101,7 @@ pub async fn run(daemon: &DaemonLocation, flags: Set, format: Format) -> Result<
     if let Some(prefix) = offer {
         let name = daemon.status().await?.name;
         let hint = format!(
-            "The controller lists the offer within 15 seconds. Unless the route exists, an administrator approves it with:\n  cvlanctl route approve {prefix} --via {name}"
+            "The offered route appears in `cvlanctl route list` within 15 seconds. If it is new, an administrator approves it with:\n  cvlanctl route approve {prefix} --via {name}"
         );
         let _ = writeln!(std::io::stderr(), "{hint}");
     }

@@ -43,7 +43,7 @@ fn reaches_peers(system: &impl System, witnesses: Option<&[String]>) -> bool {
 
 pub fn check(system: &mut impl System, witnesses: Option<&[String]>) -> Result<()> {
     let unstable = |problem| {
-        format!("{problem} for {STABLE_POLLS} consecutive seconds within {TIMEOUT_SECONDS}")
+        format!("{problem} for {STABLE_POLLS} consecutive seconds within {TIMEOUT_SECONDS} seconds")
     };
     let deadline = system.now() + Duration::from_secs(TIMEOUT_SECONDS);
     let (mut stable, mut reason) = (0, unstable("the machine was not connected"));

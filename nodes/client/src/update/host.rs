@@ -313,7 +313,8 @@ impl<S: System> Host<S> {
             // This includes a rollback, which a controller could cause by failing the health check.
             ensure!(
                 !ignores_lock(&label) || !lock::may_exist(self.path(lock::FILE)),
-                "this machine is locked, and {label} would ignore that; to downgrade, first run `cvlancli lock off`"
+                "this machine is locked, and {label} is too old to enforce the lock; to \
+                 downgrade, first run `cvlancli lock off`"
             );
             // The package manager that held the lock may have removed CVLAN.
             ensure!(!self.is_uninstalled(), "the package was removed");

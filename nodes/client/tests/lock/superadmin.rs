@@ -65,7 +65,7 @@ fn a_replaced_node_reaches_only_the_twin() {
     with_office(|office| {
         let token = office.ctl("token create --node web --expires 1h -o name");
         let new = Machine::start(&office.spare_hosts[0], "web", &token);
-        wait_for_status(&office.db, "differ in the key or address of web");
+        wait_for_status(&office.db, "disagree on the key or address of web");
         assert_eq!(office.controller.address("web"), WEB);
         office.assert_reaches_only_twin(new.netns);
         wait_for_status(&office.db, "not in the lock");
@@ -108,7 +108,7 @@ fn a_route_and_a_name_change_only_the_twin() {
             lan
         });
         web.netns.wait_until_reachable("192.168.8.9");
-        wait_for_status(db, "has not agreed to forward 192.168.7.0/24");
+        wait_for_status(db, "own settings do not let it forward 192.168.7.0/24");
         for from in [web, twin] {
             assert_dropped(from.netns, "192.168.7.9", db, "locked");
         }
@@ -117,7 +117,7 @@ fn a_route_and_a_name_change_only_the_twin() {
         office.ctl(&format!("name add mirror.example.org --to {WEBSITE}"));
         office.ctl("node update web --address 10.20.0.99 --yes");
         wait_for_address(twin.netns, "mirror.example.org", WEBSITE);
-        wait_for_status(db, "differ in the key or address of web");
+        wait_for_status(db, "disagree on the key or address of web");
         // This name shows that db has written its hosts file since it received the record.
         lock(db, &format!("add later {} 10.20.0.77", cvlan_testkit::wg_key()));
         wait_for_address(db.netns, "later.office.internal", "10.20.0.77");

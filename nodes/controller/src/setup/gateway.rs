@@ -27,7 +27,7 @@ pub struct GatewayOptions {
     /// Run a gateway for phones on this host; needs the package cvlan-gateway [default: ask on a terminal]
     #[arg(long, conflicts_with = "no_gateway")]
     gateway: bool,
-    /// Do not offer a gateway
+    /// Do not set up a gateway, and do not ask about it
     #[arg(long)]
     no_gateway: bool,
     /// The UDP port of the gateway; implies --gateway [default: 51900]

@@ -52,8 +52,8 @@ pub struct Update {
     /// only those two
     #[arg(long)]
     any_range: bool,
-    /// Whether the Tailscale apps of one user may send each other files; a rule that opens any port between two
-    /// such apps admits files
+    /// Whether the Tailscale apps of one user may send each other files. The access rules must also allow at least
+    /// one port between the two apps
     #[arg(long, value_name = "on|off", group = "change", value_parser = BoolishValueParser::new(), hide_possible_values = true)]
     taildrop: Option<bool>,
     /// Record who connects to whom, for `cvlanctl flows`; the value `internet` also records the destinations behind

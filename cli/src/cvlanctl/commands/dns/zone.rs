@@ -24,9 +24,10 @@ Examples:
   cvlanctl name add wiki.vpn.example.net --to web   web can obtain certificates
 
 The zone's parent needs an NS record for each name server, and those controllers need CVLAN_DNS_LISTEN. \
-The controllers publish only the challenges of a certificate authority, and no address.")]
+The controllers publish only the TXT records of ACME challenges, never a node's address.")]
 pub enum Verb {
-    /// Set a tenant's zone, and list the records that it entitles to certificates; needs the role superadmin
+    /// Set a tenant's public DNS zone, and list the names in it that can obtain HTTPS certificates; needs the role
+    /// superadmin
     Set {
         /// Slug or id of the tenant
         #[arg(id = "slug", value_name = "TENANT", add = tenants())]
@@ -36,11 +37,12 @@ pub enum Verb {
         /// The public host names of the controllers that answer for the zone, separated by commas
         #[arg(long, value_name = "NAME", value_delimiter = ',', required = true)]
         name_servers: Vec<String>,
-        /// Replace another zone, or accept a whole domain, without confirmation
+        /// Do not ask before replacing the tenant's current zone, or before using a whole domain such as
+        /// example.net
         #[arg(short, long)]
         yes: bool,
     },
-    /// Show a tenant's zone, its records, and their last challenges
+    /// Show a tenant's zone, and its DNS records with the last ACME challenge of each
     Get(Selector),
     /// Query the zone's name servers and its delegation; exits with 1 unless every step passes
     Check {
@@ -162,7 +164,8 @@ fn risky_action(current: Option<&str>, new: &str) -> Option<String> {
             "replace the tenant's only zone, so that certificates in {current} cannot be renewed"
         )),
         None if new.matches('.').count() == 1 => Some(format!(
-            "use all of {new}, whose public web and mail records stop working once it is delegated"
+            "use the whole domain {new}, although its web and mail records stop working once you \
+             delegate it to the controllers"
         )),
         None => None,
     }

@@ -68,8 +68,8 @@ pub struct Export {
     /// Last event to include [default: the newest]
     #[arg(long, value_name = "SEQ", value_parser = clap::value_parser!(u64).range(1..))]
     to: Option<u64>,
-    /// Also include the log's root hash at this event, so that `log verify --held` can compare the export with a
-    /// note that you saved then
+    /// Make the export comparable with the output of `cvlanctl log note` that you saved at this event, for `log
+    /// verify --held`. This does not filter events
     #[arg(long, value_name = "SEQ", value_delimiter = ',', value_parser = trimmed::<u64>)]
     since: Vec<u64>,
     /// Export the events of all tenants, ignoring the context's default tenant
@@ -118,7 +118,7 @@ pub struct Verify {
 pub struct Prove {
     /// Sequence number of the event
     seq: u64,
-    /// Prove against the log as it was when it had this many events [default: all]
+    /// Prove that the event was already in the log when the log had this many events [default: all]
     #[arg(long, value_name = "SEQ")]
     size: Option<u64>,
     #[command(flatten)]
@@ -193,7 +193,7 @@ impl Prove {
         let (size, signed) = verify_tree_head(&proof, &verifiers)?;
         if self.size.is_some_and(|requested| requested != size.size) {
             return Err(differs(format!(
-                "the controller returned a tree of {} events, not the requested size",
+                "the controller's response covers {} events, not the requested number",
                 size.size
             )));
         }
@@ -231,7 +231,9 @@ fn verify_tree_head(
     let note = Note::parse(proof.note.as_bytes()).map_err(|e| invalid(&e))?;
     let head = TreeHead::parse(note.text()).map_err(|e| invalid(&e))?;
     if head.size != proof.size || head.root != hash(&proof.root, "root")? {
-        return Err(invalid(&"the note does not match the tree of the proof"));
+        return Err(invalid(
+            &"the log's signed length and root hash differ from those in the controller's proof",
+        ));
     }
     let signers = match verifiers {
         [] => unknown_keys(),
@@ -461,11 +463,12 @@ fn print(global: &Global, report: &ExportReport) -> Result<(), Failure> {
         0 => String::new(),
         n if n > REDACTED_LISTED_MAX => {
             format!(
-                "{n} ({named}, …): these events are in the log, but the content shown for them cannot be verified"
+                "{n} ({named}, …): these events are in the log, but their secrets were removed, \
+                 so their content cannot be verified"
             )
         }
         _ => format!(
-            "{named}: these events are in the log, but the content shown for them cannot be verified"
+            "{named}: these events are in the log, but their secrets were removed, so their content cannot be verified"
         ),
     };
     let from = match report.from.0 {

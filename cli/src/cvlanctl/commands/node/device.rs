@@ -59,7 +59,8 @@ impl ConfigOptions {
             Ok(recorded) => return recorded,
             Err(failure) if is_unsupported(&failure) => {}
             Err(failure) => print_message(&format!(
-                "warning: the controller has not recorded this file: {}",
+                "warning: the controller has not recorded this WireGuard file, so it may list the \
+                 device's configuration as outdated: {}",
                 failure.detail
             )),
         }
@@ -508,7 +509,9 @@ fn warn_if_failed_over(gateway: &Gateway) {
     let Gateway { active, active_endpoint: at, endpoint, .. } = gateway;
     if !at.is_empty() && at != endpoint {
         print_message(&format!(
-            "warning: the active vrouter {active} is at {at}. The configuration has {endpoint}, the address that the gateway fails back to"
+            "warning: the gateway has failed over to vrouter {active} at {at}. This configuration \
+             has its usual address {endpoint}, so the device may not connect until the gateway \
+             fails back"
         ));
     }
 }

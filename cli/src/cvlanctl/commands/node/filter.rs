@@ -207,7 +207,8 @@ impl NodeFilter {
             let is_match = |node: &Parsed<Node>| term.matches(&node_attributes(node, ""), 0);
             match term {
                 Term::Field("owner", _) if !nodes.iter().any(is_match) => {
-                    let detail = "not owner: no node has this owner, so it excludes no node";
+                    let detail =
+                        "the filter `not owner` excludes no node, because no node has this owner";
                     return Err(Failure::usage(detail).hint("select the nodes by name or by tag"));
                 }
                 Term::Text(word) if !nodes.iter().any(is_match) => {

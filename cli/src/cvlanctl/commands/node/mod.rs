@@ -266,7 +266,7 @@ Example:
         #[command(flatten)]
         sessions: OwnerSessions,
     },
-    /// Enable disabled nodes. If a node was disabled several times, this undoes all of them, and prints each reason
+    /// Enable disabled nodes, even if they were disabled for several reasons; prints each reason
     Enable(Selection),
     /// Upgrade machines to the controller's version in a staged rollout
     #[command(after_help = "\

@@ -133,8 +133,9 @@ impl Upgrade {
         })?;
         let version = version.trim().to_owned();
         if let Some(wanted) = self.to.as_ref().filter(|wanted| **wanted != version) {
-            let detail =
-                format!("the controller has the machines' package of {version}, not of {wanted}");
+            let detail = format!(
+                "the controller has the agent package of version {version}, not of {wanted}"
+            );
             return Err(Failure::new("version_missing", detail)
                 .hint("upgrade the controller first: machines get their package from it"));
         }

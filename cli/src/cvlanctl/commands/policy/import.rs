@@ -69,7 +69,7 @@ impl Import {
             return Ok(());
         };
         Err(Failure::usage(sanitize(&format!(
-            "{login} matches a user by name alone, who may be another person"
+            "{login} matches a user by name alone, not by e-mail address, so that user may be another person"
         )))
         .hint("check the report, then omit --yes, or omit --apply and apply the printed file"))
     }
@@ -102,7 +102,9 @@ impl Import {
                 );
                 return Err(Failure::usage(fault).hint(format!("run `{add}`")));
             }
-            print_message(&format!("group {name} lacks users of the file; to add them: {add}"));
+            print_message(&format!(
+                "group {name} lacks users that the file lists in it; to add them: {add}"
+            ));
         }
         Ok(())
     }

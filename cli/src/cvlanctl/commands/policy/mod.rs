@@ -180,8 +180,8 @@ Example file:
     /// Manage named subnets, which rules refer to as subnet:NAME
     #[command(subcommand)]
     Subnet(SubnetVerb),
-    /// Control access to subnet routers separately from the subnets behind them, and add rules that keep today's
-    /// access
+    /// Make rules that name a subnet router cover only the router, not the subnets behind it. Adds rules so that
+    /// current access is kept
     SeparateRouters(SeparateRouters),
     /// Show the access that a policy file would add and remove, without applying it
     #[command(after_help = "\
@@ -561,7 +561,10 @@ impl PolicyClient<'_> {
                 let checked =
                     import.check_members(self.client, (self.t, name), users, &converted).await;
                 checked.map_err(|failure| match is_mirrored && failure.code == "usage" {
-                    true => failure.hint("list the identity provider's users in the file"),
+                    true => failure.hint(
+                        "this group takes its users from an identity provider; \
+                        list the same users in the file",
+                    ),
                     false => failure,
                 })?;
             }
@@ -601,7 +604,10 @@ impl PolicyClient<'_> {
             }
             print_preview_response(self.global, &found)?;
             if omits_members {
-                print_message("the preview omits the access of the users in the new groups");
+                print_message(
+                    "the new groups do not exist yet, so the preview omits the access \
+                    that their users will get",
+                );
             }
             confirm("replace all rules, SSH rules, services and tests of the policy", false)?;
         }

@@ -23,8 +23,8 @@ const LISTS: [&str; 2] = ["blocked", "unblocked"];
 
 #[derive(Args, Default)]
 pub struct ReplayOption {
-    /// Check which connections in the flow logs the change would block or allow, starting at this time: 30d,
-    /// tuesday, or off [default: 7d, if you may read flow logs]
+    /// Show which recorded connections the change would block or allow. Reads the flow logs since this time, such
+    /// as 30d or tuesday; `off` skips the check [default: 7d, if you may read flow logs]
     #[arg(long, value_name = "TIME", value_parser = time_or_off)]
     replay: Option<String>,
     /// List all recorded traffic that the change would block or allow, without summarising port scans
@@ -82,8 +82,12 @@ fn append_page(response: &mut Value, mut page: Value, pointer: &str) -> Result<(
         let (Some(Value::Array(flows)), Some(Value::Array(more))) =
             (response.pointer_mut(&path), page.pointer_mut(&path))
         else {
-            return Err(Failure::new("answer_broken", "a page of the replay is missing")
-                .hint("repeat the command"));
+            return Err(Failure::new(
+                "answer_broken",
+                "the controller sent an incomplete list of \
+                the recorded connections that this change affects",
+            )
+            .hint("repeat the command"));
         };
         flows.append(more);
     }

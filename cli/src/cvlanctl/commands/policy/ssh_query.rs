@@ -17,7 +17,7 @@ pub const OWN_NAME_HINT: &str = "hint: own-name works only if the server has an 
 pub struct QueriedAccess {
     /// Port or service: tcp/5432 [default: all]
     port: Option<String>,
-    /// Query the SSH rules for a login as this account, instead of a port
+    /// Check SSH logins to this account, such as root, instead of connections to a port
     #[arg(long, value_name = "ACCOUNT", conflicts_with = "port")]
     ssh: Option<String>,
 }

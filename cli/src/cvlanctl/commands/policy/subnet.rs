@@ -199,8 +199,8 @@ impl SeparateRouters {
         print_message("routers: separate");
         if !changed.is_empty() {
             print_message(
-                "to deny access to subnets or the internet, remove their selectors from the \
-                 changed rules",
+                "to deny access to subnets or the internet, remove the selectors `subnet:` or \
+                 `internet` from the changed rules",
             );
         }
         Ok(found.policy.iter().flat_map(warnings).collect())

@@ -31,11 +31,11 @@ const DISABLE: UserUpdateRequest =
 /// Flags that revoke access without a separate prompt.
 #[derive(Args, Clone, Copy)]
 pub struct Revoke {
-    /// Also delete the API keys and tokens that were created with this identity; they otherwise stay valid
+    /// Also delete the API keys and tokens that this user or credential created; they otherwise stay valid
     #[arg(long)]
     with_tokens: bool,
-    /// Also delete the API keys, tokens and users that were created with this identity, and those users' keys and
-    /// tokens. Disable the nodes that any of them added or gave a new key
+    /// Also delete the API keys, tokens and users that this user or credential created, and those users' keys and
+    /// tokens. Disable every node that they added, or whose key they replaced
     #[arg(long)]
     pub cascade: bool,
     /// The administrator has seen the list of `--cascade` and confirmed it.
@@ -83,7 +83,7 @@ impl Tier {
             Self::Nodes => {
                 ("added or rekeyed nodes that are still active", "disable them", "--cascade")
             }
-            Self::Manual => ("also left access for you to review", "", ""),
+            Self::Manual => ("also made changes that may still grant access; review them", "", ""),
         }
     }
 }

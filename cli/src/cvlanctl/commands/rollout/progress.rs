@@ -93,7 +93,7 @@ impl Progress {
             return Ok(());
         }
         let detail = format!(
-            "{} of {} machines run {version}; it failed on {}; others were not asked: {}",
+            "{} of {} machines run {version}; it failed on {}; machines not attempted: {}",
             count(nodes, UpdateState::Updated),
             nodes.len() - count(nodes, UpdateState::Skipped),
             failed.join(", "),

@@ -310,7 +310,8 @@ impl SourceMap {
         for field in unknown {
             let name = &source.name;
             print_message(&sanitize(&format!(
-                "warning: {name}: this cvlanctl skips the field {field} in comments"
+                "warning: {name}: ignoring the unknown field {field} in a `# cvlanctl:` comment; \
+                 check its spelling, or upgrade cvlanctl"
             )));
         }
         Ok(())

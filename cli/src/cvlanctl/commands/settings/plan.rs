@@ -54,8 +54,8 @@ struct Input {
     max_lost: Option<u64>,
     #[command(flatten)]
     safeguards: Safeguards,
-    /// Apply a file's node entry even to a machine that got the name from its own host name. Such machines are
-    /// otherwise skipped, because any host can claim a name
+    /// Also apply a node's settings to a machine that chose the node's name itself, through its host name. By
+    /// default such a machine is skipped, because any host could pick that name to gain its access
     #[arg(long)]
     accept_machines: bool,
     /// Allow the files to move a CVLAN to another range, which gives its nodes new addresses. Widening a range does
@@ -106,7 +106,8 @@ impl Input {
             || self.safeguards.keep_restrictions().is_some();
         if saved.is_some() && (alters_plan || sources.len() > 1) {
             return Err(Failure::usage(
-                "a saved plan takes neither other files nor options that alter it, such as --prune",
+                "a saved plan cannot be combined with other files, or with options such as \
+                 --prune; pass those to `cvlanctl plan`, and save a new plan",
             ));
         }
         let saved = saved.map(PlanFile::parse).transpose()?;

@@ -3,7 +3,7 @@
 use serde_json::Value;
 use std::path::{Path, PathBuf};
 
-const KEY_LIFETIME: &str = "imported keys keep their expiry; set that of later logins with `provider create --lifetime DAYS`, at most 180d";
+const KEY_LIFETIME: &str = "imported keys keep their expiry; set the key lifetime for new logins with `provider create --lifetime DAYS`, at most 180d";
 const EPHEMERAL_TIMEOUT: &str = "set CVLAN_EPHEMERAL_TIMEOUT on the controllers";
 /// Headscale applies this by default.
 const VERIFIED_EMAIL: (&str, &str) = (
@@ -12,7 +12,8 @@ const VERIFIED_EMAIL: (&str, &str) = (
 );
 const TAILDROP: (&str, &str) = (
     "taildrop",
-    "it bypasses access rules; turn it on with `cvlanctl cvlan update NAME --taildrop on`",
+    "Taildrop is not turned on, because it bypasses access rules; turn it on with `cvlanctl cvlan \
+     update NAME --taildrop on`",
 );
 
 /// Settings that are not imported, each with its replacement.

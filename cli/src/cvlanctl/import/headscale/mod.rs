@@ -167,8 +167,11 @@ fn wider_paths(policy: &Converted, rule: &Rule) -> Vec<v1::TakeoverItem> {
         Some(subnet) => subnet.prefixes.iter().any(|prefix| has_public_address(prefix)),
         None => has_public_address(name),
     });
-    let public = public
-        .map(|name| format!("{name} is open through every exit node, unless a route contains it"));
+    let public = public.map(|name| {
+        format!(
+            "the rule also allows {name} through every exit node, unless a subnet route contains it"
+        )
+    });
 
     let name = format!("{} (line {})", rule.name, rule.line);
     nodes.chain(public).map(|detail| report_item(WIDER, "rule", &name, &detail)).collect()

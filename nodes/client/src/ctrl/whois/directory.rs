@@ -63,7 +63,7 @@ impl<'a> Directory<'a> {
 
     pub fn find(&mut self, address: IpAddr) -> Result<&Entry, WhoisError> {
         if self.shared.is_down.get() {
-            let detail = "the tunnel is down, so an address proves no identity; run `cvlancli up`";
+            let detail = "the tunnel is down, so the node behind an address cannot be identified; run `cvlancli up`";
             return Err(WhoisError::Unavailable(detail.to_owned()));
         }
         if self.map_changed.has_changed().unwrap_or(true) {

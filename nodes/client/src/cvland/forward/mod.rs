@@ -332,7 +332,8 @@ impl Forwarder {
                 && let Err(error) = confine_forwarding(&name, true)
             {
                 tracing::warn!(
-                    "{name} may forward other packets during a firewall reload: {error}"
+                    "cannot restrict forwarding on {name}, so it may forward traffic unrelated to \
+                     the CVLAN during a firewall reload: {error}"
                 );
             }
             match forwarding_set(&name, true) {

@@ -40,9 +40,9 @@ impl DropReader {
 
         let trusted = [self.state.borrow().trusted.as_slice(), &names].concat().join(",");
         let detail = format!(
-            "packets for this machine's CVLAN addresses were dropped on {}, because access rules do not \
-             apply there; if only this host's own pods or containers are behind it, run \
-             `cvlancli set --trusted-interfaces '{trusted}'`, where a name may end in *",
+            "packets for this machine's CVLAN addresses were dropped on {}, because they bypassed \
+             the tunnel and its access rules; if they come only from this host's pods or \
+             containers, run `cvlancli set --trusted-interfaces '{trusted}'`, where a name may end in *",
             names.join(", ")
         );
         Some(Warning { code: "interface_untrusted".to_owned(), detail, ..Warning::default() })

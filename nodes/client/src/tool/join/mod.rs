@@ -211,7 +211,8 @@ impl Join {
     async fn limit_forwarding(&self, daemon: &DaemonLocation) -> Result<()> {
         let change = HostChange { offered_routes_only: Some(true), ..HostChange::default() };
         let reply = ask_cvland(&self.cvland_socket(daemon)?, &HostRequest::Set(change)).await;
-        let failure = "cvland has not stored a setting; restart it, then try again";
+        let failure = "cannot join, because cvland did not save the setting \
+            --offered-routes-only; restart cvland, then try again";
         reply.context(failure)?.context(failure).map(drop)
     }
 

@@ -11,7 +11,7 @@ use std::path::PathBuf;
 
 #[derive(clap::Subcommand)]
 pub enum ServiceStep {
-    /// Choose the daemons' user, and prepare a rollback to an older version
+    /// Select the system account that the agent runs as, and prepare a rollback to an older version
     User,
     /// Serve one request of a daemon on standard input, as root
     Helper,

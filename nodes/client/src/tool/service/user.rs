@@ -138,7 +138,7 @@ fn check_settings() -> Result<()> {
         let has_line = |wanted: &str| text.lines().any(|line| line == wanted);
         ensure!(
             !has_line("RuntimeDirectory=cvlan") || has_line("User=cvlan"),
-            "{} shares /run/cvlan as root; base it on the current unit",
+            "{} shares /run/cvlan as root; rewrite that unit from the packaged one, which has User=cvlan",
             unit.display()
         );
     }
@@ -161,7 +161,10 @@ fn check_setting(word: &str) -> Result<()> {
     let (name, value) = word.trim_matches('"').split_once('=').unwrap_or((word, ""));
     let is_wrapper =
         name == "path" && !value.ends_with("/cvland") && !value.ends_with("/cvlan-ctrl");
-    ensure!(!is_wrapper, "ExecStart runs {value}, whose settings are unknown");
+    ensure!(
+        !is_wrapper,
+        "ExecStart runs {value} instead of cvland or cvlan-ctrl, and that program may need root"
+    );
     let is_custom = PATH_VARIABLES
         .iter()
         .any(|(variable, usual)| *variable == name && !value.is_empty() && !usual.contains(&value));

@@ -28,8 +28,8 @@ pub(super) async fn find_excluded(settings: &Settings, tunnel: &[IpAddr]) -> Res
         // A restart of sshd may have closed the socket meanwhile.
         if has_port && !is_sshd() && tcp_listeners()?.contains(&listener) {
             bail!(
-                "another server listens on {address}, and peers with a rule would lose it; `ss -ltnp` names it. Give it \
-                 another port or address"
+                "another server listens on {address}, and peers with an SSH rule would reach sshd \
+                 instead. Find that server with `ss -ltnp`, and give it another port or address"
             );
         }
     }
@@ -44,7 +44,9 @@ pub(super) async fn find_excluded(settings: &Settings, tunnel: &[IpAddr]) -> Res
     if let Some(address) = excluded.first() {
         ensure!(
             excluded.len() < tunnel.len(),
-            "{setting} excludes the tunnel; listen on all addresses, and limit them in the firewall. sshd may start before {address} exists"
+            "{setting} excludes the tunnel; let sshd listen on all addresses, and restrict access \
+             in the firewall. Do not just add {address}: sshd may start before that address \
+             exists"
         );
     }
     Ok(excluded)

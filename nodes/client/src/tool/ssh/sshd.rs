@@ -191,7 +191,8 @@ impl Settings {
         let configured = self.get("pamservicename");
         ensure!(
             configured.is_none_or(|name| name == "sshd") && Path::new(HOST_FILE).exists(),
-            "sshd does not use {HOST_FILE}, whose account and session steps a login by identity needs"
+            "sshd does not use {HOST_FILE}, which SSH by identity needs; check that this file \
+             exists, and that PAMServiceName is unset or `sshd`"
         );
         Ok(())
     }

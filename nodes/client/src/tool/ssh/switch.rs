@@ -140,7 +140,8 @@ async fn read_status(daemon: &DaemonLocation) -> Result<SshStatus> {
     }
     status.problems.extend(error);
     if !has_current_setup() {
-        let advice = "version 0.4 set this host up, so hosts.allow, hosts.deny, fail2ban and ListenAddress may not cover peers with a rule; run `cvlancli ssh on` again";
+        let advice = "version 0.4 set this host up, so hosts.allow, hosts.deny, fail2ban and \
+            ListenAddress may not apply to peers with an SSH rule; run `cvlancli ssh on` again";
         status.warnings.push(advice.to_owned());
     }
     status.warnings.extend(doubt);

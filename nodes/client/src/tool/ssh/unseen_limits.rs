@@ -29,7 +29,8 @@ pub(super) async fn check_command_line() -> Result<()> {
         };
         ensure!(
             !is_unseen,
-            "sshd gets -o or -f from {origin}, which SSH by identity would skip; move that to /etc/ssh/sshd_config"
+            "sshd gets -o or -f from {origin}, but SSH by identity would skip those options; \
+             move their settings to /etc/ssh/sshd_config"
         );
     }
     Ok(())
@@ -50,8 +51,8 @@ pub(super) fn select_service() -> Result<PamService> {
     }
     if let Some(file) = for_host {
         bail!(
-            "{} has a line for the service sshd, which SSH by identity would skip, because other lines name cvlan-sshd \
-             alone; name both services in it",
+            "{} has a line for the service sshd, which SSH by identity would skip, because it \
+             runs as the service cvlan-sshd on this host; name both services in that line",
             file.path.display()
         );
     }
