@@ -30,7 +30,11 @@ pub fn convert_for_tenant(
         converted.notes.insert((0, ROUTES_NOTE.to_owned()));
     }
 
-    let guess = |login| format!("{login} matches a user by name alone, who may be another person");
+    let guess = |login| {
+        format!(
+            "{login} matches a user by name alone, not by e-mail address, so that user may be another person"
+        )
+    };
     let mut warnings: Vec<String> = converted.guessed_users.iter().map(guess).collect();
     let mut groups = BTreeMap::new();
     for (name, description) in &converted.groups {

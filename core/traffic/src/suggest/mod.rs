@@ -40,7 +40,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use vocabulary::Vocabulary;
 
-const KEPT_PASSED_ON: &str = "kept for the successors of former members";
+const KEPT_PASSED_ON: &str = "kept because former members of a group or tag used the access";
 const KEPT_UNPROVEN: &str = "kept as possibly in use";
 const KEPT_UNLOGGED: &str = "kept for CVLANs without complete flow logs";
 const KEPT_UNOBSERVED: &str = "kept for nodes that have lost records or do not report";
