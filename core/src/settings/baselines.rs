@@ -45,6 +45,29 @@ struct Edit {
     target: EditTarget,
 }
 
+impl Edit {
+    /// Returns false if `later`, a version after the edit, shows all access that the edit can have taken away.
+    /// An edit of a deny rule took at most what the rule still denies, and an extension of an allow rule took nothing.
+    fn needs_earlier_version(&self, later: &Policy) -> bool {
+        let EditTarget::Rule(name) = &self.target else { return true };
+        let field = self.entry.key.detail.as_str();
+        match rule_named(later, name).map(|it| it.effect) {
+            // The deny rule may have replaced an allow rule.
+            Some(Effect::Deny) => matches!(field, "" | "allow"),
+            Some(Effect::Allow) => {
+                self.entry.values.is_empty() || !matches!(field, "allow" | "from" | "to")
+            }
+            None => true,
+        }
+    }
+}
+
+/// For each kind of access, the origin of an edit that may have taken any such access away.
+pub(crate) struct UnknownEdits {
+    pub ports: Option<String>,
+    pub logins: Option<String>,
+}
+
 /// A change set before its review, and after it.
 pub struct MergeInput<'m> {
     pub state: &'m State,
@@ -185,13 +208,21 @@ impl Merge {
         self.undo(&edits, |target, tenant| target.copy(earlier, tenant));
     }
 
-    /// Adds the last baselines. The set's version stands in for one that history has lost. Returns the origin of an edit that
-    /// has neither.
-    pub(crate) fn finish(&mut self) -> Option<String> {
+    /// Adds the last baselines. The set's version stands in for one that history has lost. Returns the edits that
+    /// need an earlier version, and have neither.
+    pub(crate) fn finish(&mut self) -> UnknownEdits {
         let wanted = self.wanted.clone();
         let mut edits = std::mem::take(&mut self.unread);
-        let unknown = edits.iter().find(|it| !it.target.is_in(&wanted));
-        let unknown = unknown.map(|it| it.entry.origin(self.shows_authors));
+        let oldest = self.baselines.last().map_or(&self.current, |it| &it.tenant).policy();
+        let find_unknown = |is_ssh: bool| {
+            let edit = edits.iter().find(|it| {
+                matches!(it.target, EditTarget::SshRule(_)) == is_ssh
+                    && !it.target.is_in(&wanted)
+                    && it.needs_earlier_version(&oldest)
+            });
+            edit.map(|it| it.entry.origin(self.shows_authors))
+        };
+        let unknown = UnknownEdits { ports: find_unknown(false), logins: find_unknown(true) };
         self.undo_in_steps(edits, |target, tenant| target.copy(&wanted, tenant));
 
         // A grant that the set has too explains no difference between the set and its result.

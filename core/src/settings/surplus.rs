@@ -8,13 +8,14 @@
 
 use crate::id::Seq;
 use crate::rejection::Rejection;
-use crate::settings::fields::{Action, Fields, ResourceKind};
+use crate::settings::fields::{Action, Fields, ResourceKind, subtract};
 use crate::settings::grants::Outlook;
 use crate::settings::policy_parts::policy_parts;
 use crate::settings::resource::Lookup;
 use crate::settings::step::label;
 use crate::state::ledger::Setting;
 use cvlan_proto::v1::ResourceChange;
+use std::collections::BTreeSet;
 
 #[derive(Clone, Debug)]
 pub struct Surplus {
@@ -40,9 +41,24 @@ impl Surplus {
         if !outlook.takes_access(item) {
             return None;
         }
-        let mut fields = read(outlook.lookup, kind, &item.id)?;
+        let kept = read(outlook.lookup, kind, &item.id)?;
+        let mut fields = kept.clone();
         item.fields.iter().for_each(|it| fields.apply(it));
         let setting = outlook.grants_of(item).setting;
+
+        // The ledger has the values that commands appended, so it explains their absence without any history.
+        let mut rest = item.clone();
+        rest.fields.retain(|it| {
+            let edit = outlook.lookup.tenant.ledger.edit(&setting.field(&it.field));
+            edit.is_none_or(|edit| {
+                !lacks_only(&edit.values, fields.list(&it.field), kept.list(&it.field))
+            })
+        });
+        if rest.fields.len() < item.fields.len()
+            && !Outlook::new(outlook.lookup, std::slice::from_ref(&rest)).takes_access(&rest)
+        {
+            return None;
+        }
         Some(Self {
             kind,
             item: item.clone(),
@@ -83,6 +99,13 @@ impl Surplus {
         );
         Rejection::conflict("change_conflict", detail)
     }
+}
+
+/// Returns true if `wanted` is the list `kept` as it was before commands appended to it.
+/// An empty list does not count, because filling it may have turned a deny rule into an allow rule.
+fn lacks_only(appended: &[String], wanted: &[String], kept: &[String]) -> bool {
+    let earlier = subtract(kept, appended);
+    !wanted.is_empty() && BTreeSet::from_iter(&earlier) == BTreeSet::from_iter(wanted)
 }
 
 fn edits_of(lookup: Lookup<'_>, setting: &Setting) -> Vec<Seq> {

@@ -210,6 +210,44 @@ fn trimmed_history_refuses_a_rename_but_no_unrelated_grant() {
     assert_eq!(pipeline.commit(&edited(RULE, UNRELATED)), Ok(()));
 }
 
+/// Returns the refusal of a commit that follows the commands after their history was trimmed.
+fn refusal_without_history(first: &str, commands: &[&str], commit: &str) -> Option<String> {
+    let mut pipeline = Pipeline::new(first);
+    let mut text = first.to_owned();
+    for command in commands {
+        text = edited(&text, command);
+        pipeline.command(&text);
+    }
+    pipeline.history.clear();
+    pipeline.commit(&edited(first, commit)).err()
+}
+
+#[test]
+fn the_ledger_explains_some_edits_without_history() {
+    const OPEN: &str = "r allow tcp from any to any; service admin 22,3389";
+    const DENY: &[&str] = &["+no deny 23 from node:tv to node:web", "deny 23>deny admin"];
+    const EXTENDED: &[&str] = &["22,80>80 & tag:a>tag:a,tag:b"];
+    const SSH: &str = "old as root,deploy from node:tv to node:web";
+    // The first file, the commands, the commit, and whether it is refused.
+    let rows: [(&str, &[&str], &str, bool); 11] = [
+        (OPEN, DENY, UNRELATED, false),
+        (OPEN, DENY, "22,3389>22", true),
+        (RULE, &["allow 22,80>deny 23"], "old>new", true),
+        (RULE, EXTENDED, "+", false),
+        (RULE, EXTENDED, UNRELATED, false),
+        (RULE, EXTENDED, "22,80>22", true),
+        (RULE, EXTENDED, "tag:a>tag:c", true),
+        (RULE, &["22,80>22,80,443"], "old allow 22,80>new allow 53", false),
+        (RULE, &["22,80>80"], "old allow 22,80>new as deploy", false),
+        (SSH, &["root,>"], "old as root,deploy>new allow 53", false),
+        (SSH, &["root,>"], "old>new", true),
+    ];
+    for (first, commands, commit, is_refused) in rows {
+        let refusal = refusal_without_history(first, commands, commit);
+        assert_eq!(refusal.is_some(), is_refused, "{first} | {commands:?} | {commit}: {refusal:?}");
+    }
+}
+
 /// The alternatives for each statement of a random file.
 fn random_line(rng: &mut Rng, slot: usize) -> String {
     let mut pick =

@@ -37,12 +37,14 @@ pub fn check_merge(mut merge: Box<Merge>) -> Result<(), Rejection> {
     let tenants =
         Vec::from_iter(sides.into_iter().chain(merge.baselines.iter().map(|it| &it.tenant)));
     let policies = Vec::from_iter(tenants.iter().map(|it| it.policy()));
-    let check = MergeCheck { merge: &merge, tenants, unknown, steps: Cell::new(0) };
+    let mut check =
+        MergeCheck { merge: &merge, tenants, unknown: unknown.ports, steps: Cell::new(0) };
     check.compare(&policies, true, &|ports| match *ports == Ports::all() {
         true => "all ports".to_owned(),
         false => ports.to_string(),
     })?;
 
+    check.unknown = unknown.logins;
     let logins = Logins::of(&policies)?;
     let encoded = Vec::from_iter(policies.iter().map(|it| Arc::new(logins.encode(it))));
     check.compare(&encoded, false, &|ports| logins.describe(ports))
