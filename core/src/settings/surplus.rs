@@ -28,6 +28,8 @@ pub struct Surplus {
     origin: String,
     /// The events of the commands that have edited the resource.
     pub edits: Vec<Seq>,
+    /// The edits whose earlier version was read.
+    compared: BTreeSet<Seq>,
 }
 
 impl Surplus {
@@ -65,6 +67,7 @@ impl Surplus {
             wanted: (item.action != Action::Delete.as_str()).then_some(fields),
             origin,
             edits: edits_of(outlook.lookup, &setting),
+            compared: BTreeSet::new(),
             setting,
         })
     }
@@ -74,6 +77,7 @@ impl Surplus {
         if !self.edits.contains(&edit) {
             return false;
         }
+        self.compared.insert(edit);
         // A ledger has only the last edit of a field.
         self.edits.extend(edits_of(earlier, &self.setting));
         let version = read(earlier, self.kind, &self.item.id);
@@ -90,10 +94,16 @@ impl Surplus {
     }
 
     pub fn refusal(&self) -> Rejection {
+        let cause = match self.edits.iter().all(|it| self.compared.contains(it)) {
+            true => "Your change removes other access, which would stay open",
+            false => {
+                "The kept version allows access that your change does not, and the command is too old to check whether it added that access"
+            }
+        };
         let detail = format!(
-            "{}: a command has restricted it ({}), and this change restricts it differently; \
-             nothing was applied, so copy that command's edit into your version, or omit \
-             --keep-restrictions",
+            "{}: an earlier command ({}) restricted this setting, so --keep-restrictions keeps the \
+             command's version. {cause}. Nothing was applied. Copy the command's edit into your \
+             file, or omit --keep-restrictions once to overwrite the edit",
             label(&self.item),
             self.origin
         );

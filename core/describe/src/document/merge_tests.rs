@@ -138,7 +138,7 @@ fn an_indirect_edit_undoes_the_restriction_of_neither_side() {
             "7.0/24 in>0.0/16 out",
             "to addresses in 192.168.7.0/24",
         ),
-        (OPEN, &[DENY], "22,3389>22", "tcp/3389 from node:tv to node:web, which a command took"),
+        (OPEN, &[DENY], "22,3389>22", "tcp/3389 from node:tv to node:web. An earlier command"),
         (OPEN, &[DENY], "22,3389>22,23,3389", ""),
         (
             OPEN,
@@ -147,7 +147,7 @@ fn an_indirect_edit_undoes_the_restriction_of_neither_side() {
             "tcp/22",
         ),
         ("service admin 22,3389", &[DENY], "22,3389>22 & +r allow tcp from any to any", "tcp/3389"),
-        (RULE, &["22,80>80"], "old>new", "tcp/22 from a new node (tag:a)"),
+        (RULE, &["22,80>80"], "old>new", "tcp/22 from a future node that matches tag:a"),
         (RULE, &["22,80>80"], "old allow 22,80>new allow 80", ""),
         (RULE, &["22,80>80"], "old allow 22,80 from tag:a>other allow 22 from tag:b", ""),
         (RULE, &["22,80>80"], "22,80>80 & +split allow 22 from tag:a to any", "tcp/22"),
@@ -164,7 +164,7 @@ fn an_indirect_edit_undoes_the_restriction_of_neither_side() {
             "tcp/80",
         ),
         ("old as own-name,git from any to node:web", &["own-name,>"], "old>new", "own-name"),
-        (SERVICE, &["db,22>5432"], "5432>6432", "which this change forbids"),
+        (SERVICE, &["db,22>5432"], "5432>6432", "alone would block"),
         (MEMBERS, &["tv,web>web"], "ops>sre", "tcp/22 from node:tv"),
         (MEMBERS, &["tags printer a>"], "tag:a>tag:b & printer a>printer b", "from node:printer"),
         (
@@ -175,7 +175,7 @@ fn an_indirect_edit_undoes_the_restriction_of_neither_side() {
         ),
         (SSH, &["root,>"], "old>new", "SSH logins as root"),
         (SSH, &["root,>"], "old as root,>new as ", ""),
-        (SSH, &["web>web check 1h"], "old>new", "(no check)"),
+        (SSH, &["web>web check 1h"], "old>new", "(without `check`)"),
     ];
     for (first, commands, commit, refused) in rows {
         for (commit, refused) in [(commit, refused), ("+", ""), (UNRELATED, "")] {
@@ -245,6 +245,16 @@ fn the_ledger_explains_some_edits_without_history() {
     for (first, commands, commit, is_refused) in rows {
         let refusal = refusal_without_history(first, commands, commit);
         assert_eq!(refusal.is_some(), is_refused, "{first} | {commands:?} | {commit}: {refusal:?}");
+    }
+}
+
+/// Both stories end with the same rule, ledger and file. Only in the second is the file meant to close port 443.
+#[test]
+fn an_outdated_file_looks_like_a_restriction_without_history() {
+    let outdated = refusal_without_history(RULE, &["22,80>80,443"], "+");
+    let restricting = refusal_without_history(&edited(RULE, "80>80,443"), &["22,>"], ",443>");
+    for refusal in [outdated, restricting] {
+        assert!(refusal.unwrap().contains("too old"));
     }
 }
 

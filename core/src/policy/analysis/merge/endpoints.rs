@@ -116,7 +116,7 @@ impl<'e> Endpoint<'e> {
                 names.text(&Term::Node(second.filter(|_| !is_source).unwrap_or(*first)))
             }
             Self::Later { selector, .. } => {
-                format!("a new node ({})", selector.text(|it| names.text(it)))
+                format!("a future node that matches {}", selector.text(|it| names.text(it)))
             }
             Self::Routed(block) | Self::Named(block) => match space.enclosing(*block).next() {
                 Some(prefix) if prefix.prefix_len() > 0 => format!("addresses in {prefix}"),

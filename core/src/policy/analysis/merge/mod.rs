@@ -29,7 +29,6 @@ use std::sync::Arc;
 const STEPS_MAX: usize = 1_000_000_000;
 /// Maximum product of the accounts and the check periods of the SSH rules.
 const LOGINS_MAX: usize = 10_000;
-const REMEDY: &str = "nothing was applied, so copy that command's edit into your version, or omit --keep-restrictions once to overwrite it";
 
 pub fn check_merge(mut merge: Box<Merge>) -> Result<(), Rejection> {
     let unknown = merge.finish();
@@ -51,8 +50,9 @@ pub fn check_merge(mut merge: Box<Merge>) -> Result<(), Rejection> {
 }
 
 fn too_complex() -> Rejection {
-    let detail = "the rules are too complex to check whether this change gives back access that a command took \
-     away; first apply an unedited export, or omit --keep-restrictions";
+    let detail = "the policy is too complex for --keep-restrictions to compare this change with the edits of \
+     earlier commands. Nothing was applied. Apply an unedited `cvlanctl export` with --keep-restrictions, \
+     which accepts those edits, and then make your change in that export";
     Rejection::conflict("policy_too_complex", detail)
 }
 
@@ -136,7 +136,8 @@ impl MergeCheck<'_> {
                 });
                 if let Some((ports, reason)) = excess {
                     let access = describe(&ports, source, destination);
-                    let detail = format!("the result would allow {access}, {reason}");
+                    let detail =
+                        format!("after this change, the policy would allow {access}. {reason}");
                     return Err(Rejection::conflict("change_conflict", detail));
                 }
             }
@@ -207,7 +208,8 @@ impl MergeCheck<'_> {
                 returned.add(&common(&gained, &taken));
                 if !returned.is_empty() {
                     let reason = format!(
-                        "which a command took away ({}); {REMEDY}. To grant it again, first apply a version without it",
+                        "An earlier command ({}) removed that access, so nothing was applied. \
+                         Remove the access from your file too, or omit --keep-restrictions once to allow it again",
                         baseline.origin
                     );
                     return Some((returned, reason));
@@ -215,9 +217,9 @@ impl MergeCheck<'_> {
             }
             if let Some(origin) = self.unknown.as_ref().filter(|_| !gained.is_empty()) {
                 let reason = format!(
-                    "and an earlier command ({origin}) is too old to check whether it took that \
-                     access away; nothing was applied, so first apply a version without the new \
-                     access, or omit --keep-restrictions once"
+                    "An earlier command ({origin}) may have removed that access, but is too old to check, \
+                     so nothing was applied. Apply your file without the new access first, and then \
+                     with it. To skip the check, omit --keep-restrictions once"
                 );
                 return Some((gained, reason));
             }
@@ -231,12 +233,10 @@ impl MergeCheck<'_> {
             }
         }
         unwanted.add(&unasked);
-        (!unwanted.is_empty()).then(|| {
-            (
-                unwanted,
-                format!("which this change forbids, but which a setting kept by --keep-restrictions allows; {REMEDY}"),
-            )
-        })
+        let reason = "Your change alone would block that access, but --keep-restrictions keeps a setting \
+             that a command has edited, and together they allow it. Nothing was applied. \
+             A plan without --keep-restrictions names the edited settings; copy those edits into your file";
+        (!unwanted.is_empty()).then(|| (unwanted, reason.to_owned()))
     }
 }
 
@@ -275,8 +275,8 @@ impl<'p> Logins<'p> {
     fn describe(&self, ports: &Ports) -> String {
         let first = (1_u16..).zip(&self.0).find(|(port, _)| ports.contains(Port::Tcp(*port)));
         let (name, check_ms) = first.map(|(_, login)| *login).unwrap_or_default();
-        let check =
-            check_ms.map_or("no check".to_owned(), |it| format!("check {}", check_text(it)));
+        let check = check_ms
+            .map_or("without `check`".to_owned(), |it| format!("with `check: {}`", check_text(it)));
         format!("SSH logins as {name} ({check})")
     }
 }
