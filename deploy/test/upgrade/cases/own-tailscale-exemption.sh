@@ -24,3 +24,16 @@ eventually reaches laptop "$web"
 
 on web ip route del "$(address_of laptop)" table 52
 eventually prints 'drops the others' cvlanctl node get web
+
+# These rules let the same peer in without accepting the interface.
+laptop=$(address_of laptop)
+on web ip route add "$laptop" dev tailscale0 table 52
+for rule in 'ip saddr 100.64.0.0/10 accept' "ip saddr $laptop return" 'iifname "cvlan0" return' 'ip protocol icmp accept'; do
+  on web nft "flush table ip filter; add rule ip filter INPUT jump ts-input; add rule ip filter ts-input $rule
+    add rule ip filter ts-input iifname != tailscale0 ip saddr 100.64.0.0/10 drop"
+  case $rule in
+    *accept) eventually prints "ip saddr $laptop counter" on web nft list ruleset ;;
+    *) eventually fails prints cvlan-tailscale on web nft list tables ;;
+  esac
+  eventually reaches laptop "$web"
+done

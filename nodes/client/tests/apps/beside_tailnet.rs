@@ -159,8 +159,12 @@ fn both_networks_work_and_keep_their_addresses_apart() {
         lab.cvlan.ctl(&format!("-t acme node update laptop --address {shared}"));
         lab.wait_for_conflict("--address");
         let server = lab.cvlan.address("server");
-        lab.wait_for_drop(&format!("ip saddr {shared} "), || lab.laptop.netns.pings(&server));
+        lab.wait_for_drop("iifname != \"tailscale0", || lab.laptop.netns.pings(&server));
         assert!(!lab.agent.netns.pings(&shared));
+
+        // The host's own rule decides first, even if it does not name the CVLAN.
+        filter(lab.agent.netns, "insert rule ip filter INPUT ip protocol icmp accept\n");
+        lab.laptop.netns.wait_until_reachable(&server);
 
         lab.cvlan.ctl("-t acme node update laptop --address 100.64.0.9");
         lab.use_iptables("nft");

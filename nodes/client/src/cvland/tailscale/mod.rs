@@ -4,8 +4,8 @@
 //! This task exempts the tunnel's device, and reports the conflicts that remain. The tunnel's address plan keeps the
 //! tailnet's addresses out of the tunnel.
 //!
-//! If the administrator has exempted the device already, this task adds no rules. Its checks would drop packets that the
-//! administrator accepts, and its exemption would open ports that the administrator has left closed.
+//! If the administrator has exempted the device or a part of the CVLAN already, this task adds no rules. Its exemption
+//! would open ports that the administrator has left closed.
 
 mod conflicts;
 mod rules;
@@ -42,6 +42,8 @@ pub(super) struct CoexistenceHandle {
 pub struct Coexistence {
     ifname: String,
     table: FilterTable,
+    /// Identifies this daemon's rules in Tailscale's chain.
+    signature: String,
     networks: watch::Receiver<Networks>,
     warnings: watch::Sender<Vec<Warning>>,
     /// The exemption in force, and the kernel's listing of its table.
@@ -56,6 +58,7 @@ impl<T: Tunnel> Daemon<T> {
         Coexistence {
             ifname: self.ifname.clone(),
             table: table(self.listen_port),
+            signature: InputChain::signature(self.listen_port),
             networks: self.coexistence.networks.subscribe(),
             warnings: self.coexistence.warnings.clone(),
             applied: None,
@@ -110,7 +113,7 @@ impl Coexistence {
             }
         }
         if self.applied.is_some() {
-            remove(&self.table).await;
+            remove(&self.table, &self.signature).await;
         }
     }
 
@@ -118,8 +121,8 @@ impl Coexistence {
         let cause = match InputChain::read().await {
             Ok(chain) => match self.apply(&chain, networks).await {
                 Ok(()) if self.applied.is_some() => return Firewall::Exempted,
-                Ok(()) => match chain.bypass(&self.ifname) {
-                    Some(Bypass::Whole) => return Firewall::Open,
+                Ok(()) => match chain.bypass(&self.ifname, networks.filtered_address()) {
+                    Some(Bypass::Whole | Bypass::Range) => return Firewall::Open,
                     Some(Bypass::Partial) => return Firewall::PartlyOpen,
                     None => LEGACY_CAUSE.to_owned(),
                 },
@@ -135,24 +138,27 @@ impl Coexistence {
 
     async fn apply(&mut self, chain: &InputChain, networks: &Networks) -> Result<(), FilterError> {
         let name = self.table.name();
-        let mut old_rules = chain.rules_with(name);
+        let old_rules = chain.rules_with(&self.signature);
         let listing = self.table.rules().await.ok();
         let desired = Exemption::new(&self.ifname, networks);
-        let is_needed = !networks.addresses.is_empty() && chain.bypass(&self.ifname).is_none();
+        let bypass = chain.bypass(&self.ifname, networks.filtered_address());
+        let is_needed =
+            !networks.addresses.is_empty() && matches!(bypass, None | Some(Bypass::Range));
         let Some(drop_rule) = chain.drop_rule().filter(|_| is_needed) else {
             if listing.is_some() || !old_rules.is_empty() {
-                old_rules.extend(chain.restored_returns(&desired.matches));
                 self.table.apply(&removal_script(name, &old_rules)).await?;
             }
             self.applied = None;
             return Ok(());
         };
 
-        let is_intact =
-            old_rules.len() == desired.matches.len() && listing.as_ref() == Some(&self.listing);
+        // `iptables-restore` adds a counter to each rule, and version 1.8.7 loses the match of the mark.
+        let is_restored = chain.rules_with("counter").iter().any(|rule| old_rules.contains(rule));
+        let is_intact = !is_restored
+            && old_rules.len() == desired.matches.len()
+            && listing.as_ref() == Some(&self.listing);
         if !is_intact || self.applied.as_ref() != Some(&desired) {
-            old_rules.extend(chain.restored_returns(&desired.matches));
-            self.table.apply(&desired.script(name, drop_rule, &old_rules)).await?;
+            self.table.apply(&desired.script(name, &self.signature, drop_rule, &old_rules)).await?;
             if self.applied.replace(desired).is_none() {
                 tracing::info!("exempted {} from Tailscale's anti-spoofing rule", self.ifname);
             }
@@ -191,12 +197,12 @@ async fn loops_back(address: IpAddr) -> io::Result<bool> {
 
 /// Removes the rules that a killed daemon with this UDP port has left.
 pub(super) async fn remove_tailscale_exemption(port: u16) {
-    remove(&table(port)).await;
+    remove(&table(port), &InputChain::signature(port)).await;
 }
 
-async fn remove(table: &FilterTable) {
+async fn remove(table: &FilterTable, signature: &str) {
     let Ok(chain) = InputChain::read().await else { return };
-    let script = removal_script(table.name(), &chain.rules_with(table.name()));
+    let script = removal_script(table.name(), &chain.rules_with(signature));
     if let Err(error) = table.apply(&script).await {
         tracing::warn!("cannot remove the exemption from Tailscale's firewall: {error}");
     }
