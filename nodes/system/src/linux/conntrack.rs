@@ -71,7 +71,7 @@ fn attribute(kind: u16, value: &[u8]) -> Vec<u8> {
     bytes
 }
 
-fn find_attribute(mut attributes: &[u8], kind: u16) -> Option<&[u8]> {
+pub(super) fn find_attribute(mut attributes: &[u8], kind: u16) -> Option<&[u8]> {
     loop {
         let length = usize::from(u16::from_ne_bytes(field(attributes, 0)?));
         let value = attributes.get(NLA_HDRLEN..length)?;

@@ -53,6 +53,7 @@ pub use nft::{FilterError, FilterTable, find_closed_firewall};
 pub use nft_watch::{RuleLoss, TableWatch};
 pub use routing::{DeviceRouting, MARK, block_routes, purge_rules, release_rules};
 pub use search_list::search_domains;
+pub use sock_diag::find_round_trip;
 pub use tailscale::{Bypass, InputChain, read_tailnet};
 pub use tcp_sockets::{is_local_client, tcp_connections, tcp_listeners};
 pub use tun::{Tun, tun_owner};

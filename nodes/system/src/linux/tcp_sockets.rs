@@ -127,6 +127,17 @@ mod tests {
     }
 
     #[test]
+    fn only_a_connection_has_a_round_trip_time() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let server = listener.local_addr().unwrap();
+        let _stream = TcpStream::connect(server).unwrap();
+        let (_accepted, client) = listener.accept().unwrap();
+        let has_tcp_diag = sock_diag::list_listeners().is_ok();
+        assert_eq!(sock_diag::find_round_trip(TcpEnds { client, server }).is_some(), has_tcp_diag);
+        assert_eq!(sock_diag::find_round_trip(TcpEnds { client: server, server }), None);
+    }
+
+    #[test]
     #[cfg(target_endian = "little")]
     fn a_dual_stack_listener_accepts_ipv4() {
         let (any, mapped) = ("0".repeat(32), "0000000000000000FFFF0000");

@@ -26,11 +26,15 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::{Instant, sleep};
 use uuid::Uuid;
 
-/// A silent peer delays a login with a key by this time.
-const ORIGIN_TIMEOUT: Duration = Duration::from_millis(900);
+/// A server repeats its query once per round trip. A silent peer delays a login with a key by this many intervals.
+const ORIGIN_ATTEMPTS: u32 = 6;
 /// This query may have to wait for a WireGuard handshake.
-const ENFORCEMENT_TIMEOUT: Duration = Duration::from_secs(6);
-const RETRANSMIT_INTERVAL: Duration = Duration::from_millis(150);
+const ENFORCEMENT_ATTEMPTS: u32 = 40;
+const RETRANSMIT_INTERVAL_MIN: Duration = Duration::from_millis(150);
+/// All attempts must end within the 15 seconds for which an acceptor waits.
+const RETRANSMIT_INTERVAL_MAX: Duration = Duration::from_secs(2);
+/// Further queries get the shortest interval. Slow peers could otherwise fill the acceptors' socket, and delay revocations.
+const SLOW_QUERIES_MAX: usize = 256;
 /// Maximum numbers of queued lookups and of held SYNs. Further packets are dropped, and their senders repeat them.
 const LOOKUPS_MAX: usize = 1_024;
 const HELD_SYNS_MAX: usize = 256;
@@ -118,18 +122,28 @@ impl Ident {
     }
 
     /// Asks whether `node` has opened a connection to this machine. Returns `None` without a response.
-    pub(super) async fn ask_origin(&self, node: Uuid, flow: SshFlow) -> Option<bool> {
+    /// A path with an unknown `round_trip` counts as slow.
+    pub(super) async fn ask_origin(
+        &self,
+        node: Uuid,
+        flow: SshFlow,
+        round_trip: Option<Duration>,
+    ) -> Option<bool> {
         let voucher = {
             let map = self.map.read();
             find_voucher(&map, map.peer(&node)?)?.public_key
         };
-        self.ask(voucher, self.new_query(IdentKind::OriginQuery, node, flow)?, ORIGIN_TIMEOUT).await
+        let is_busy = self.pending.lock().len() >= SLOW_QUERIES_MAX;
+        let longest = if is_busy { RETRANSMIT_INTERVAL_MIN } else { RETRANSMIT_INTERVAL_MAX };
+        let interval = round_trip.unwrap_or(longest).clamp(RETRANSMIT_INTERVAL_MIN, longest);
+        let query = self.new_query(IdentKind::OriginQuery, node, flow)?;
+        self.ask(voucher, query, ORIGIN_ATTEMPTS, interval).await
     }
 
     async fn ask_enforcement(&self, flow: SshFlow) -> Option<bool> {
         let server = self.map.read().peer_at(flow.server)?.public_key;
         let query = self.new_query(IdentKind::EnforcementQuery, self.own_id()?, flow)?;
-        self.ask(server, query, ENFORCEMENT_TIMEOUT).await
+        self.ask(server, query, ENFORCEMENT_ATTEMPTS, RETRANSMIT_INTERVAL_MIN).await
     }
 
     fn new_query(&self, kind: IdentKind, node: Uuid, flow: SshFlow) -> Option<IdentMessage> {
@@ -149,14 +163,20 @@ impl Ident {
         })
     }
 
-    async fn ask(&self, peer: PublicKey, query: IdentMessage, limit: Duration) -> Option<bool> {
+    async fn ask(
+        &self,
+        peer: PublicKey,
+        query: IdentMessage,
+        attempts: u32,
+        interval: Duration,
+    ) -> Option<bool> {
         let (verdict, response) = oneshot::channel();
         self.pending.lock().insert(query.nonce, PendingQuery { peer, query, verdict });
         let retransmit = async {
             // Counting intervals keeps a stall of this process from using up the peer's time.
-            for _ in 0..limit.as_millis() / RETRANSMIT_INTERVAL.as_millis() {
+            for _ in 0..attempts {
                 self.port().send(&peer, &query);
-                sleep(RETRANSMIT_INTERVAL).await;
+                sleep(interval).await;
             }
         };
         let verdict = tokio::select! {
@@ -279,6 +299,18 @@ mod tests {
 
     /// Returns the verdict if `peer` sends this edit of a confirmation after `delay_ms`.
     async fn verdict(peer: PublicKey, delay_ms: u64, edit: fn(&mut IdentMessage)) -> Option<bool> {
+        let started = Instant::now();
+        let verdict = verdict_on_path(Some(20), peer, delay_ms, edit).await;
+        assert!(started.elapsed() < Duration::from_secs(1));
+        verdict
+    }
+
+    async fn verdict_on_path(
+        round_trip_ms: Option<u64>,
+        peer: PublicKey,
+        delay_ms: u64,
+        edit: fn(&mut IdentMessage),
+    ) -> Option<bool> {
         let own = v1::Self_ { addresses: vec!["10.0.0.1/24".into()], ..Default::default() };
         let source = v1::Peer {
             node_id: Uuid::max().to_string(),
@@ -298,10 +330,10 @@ mod tests {
             responder.receive(peer, response);
         });
 
-        let started = Instant::now();
         let flow = SshFlow { client: ([10, 0, 0, 2], 40_000).into(), server: [10, 0, 0, 1].into() };
-        let verdict = ident.ask_origin(Uuid::max(), flow).await;
-        assert!(started.elapsed() < Duration::from_secs(1) && ident.pending.lock().is_empty());
+        let verdict =
+            ident.ask_origin(Uuid::max(), flow, round_trip_ms.map(Duration::from_millis)).await;
+        assert!(ident.pending.lock().is_empty());
         verdict
     }
 
@@ -344,5 +376,19 @@ mod tests {
         assert_eq!(verdict(SOURCE, 0, |it| it.nonce[0] ^= 1).await, None);
         assert_eq!(verdict(SOURCE, 0, |it| it.node[0] ^= 1).await, None);
         assert_eq!(verdict(SOURCE, 0, |it| it.flow.client.set_port(1)).await, None);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_path_gets_six_round_trips_up_to_a_limit() {
+        for (round_trip_ms, delay_ms, expected) in [
+            (Some(1_000), 5_900, Some(true)),
+            (Some(1_000), 6_100, None),
+            (Some(60_000), 12_100, None),
+            (None, 11_900, Some(true)),
+            (None, 12_100, None),
+        ] {
+            let verdict = verdict_on_path(round_trip_ms, SOURCE, delay_ms, |_| {}).await;
+            assert_eq!(verdict, expected, "{round_trip_ms:?} {delay_ms}");
+        }
     }
 }

@@ -20,10 +20,11 @@ use cvlan_link::local::{self, Reply, Request, Warning};
 use cvlan_link::network_map::{MapPeer, NetworkMap, SharedMap};
 use cvlan_proto::v1;
 use cvlan_system::packet_filter::{FilterTable, PacketFilter, TableWatch};
+use cvlan_system::tcp_sockets::{TcpEnds, find_round_trip};
 use cvlan_tunnel::{SshFlow, Tunnel};
 use host_watch::{HostState, HostWatch};
 use ident::{Ident, Sockets, SyncLease, find_targets, find_voucher};
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
@@ -328,7 +329,10 @@ impl GrantService {
                 Reply::json_response(&look_up(&self.map.read(), address, is_host_checked))
             }
             Ok(GrantRequest::Vouch { node, client, server }) => {
-                Reply::json_response(&self.ident.ask_origin(node, SshFlow { client, server }).await)
+                let ends = TcpEnds { client, server: SocketAddr::new(server, SSH_PORT) };
+                let flow = SshFlow { client, server };
+                let verdict = self.ident.ask_origin(node, flow, find_round_trip(ends)).await;
+                Reply::json_response(&verdict)
             }
             Ok(GrantRequest::Suspend(problem)) => {
                 Reply::json_response(&self.host.suspend(problem).await)
