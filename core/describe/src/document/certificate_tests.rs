@@ -3,6 +3,7 @@
 use super::tests::{Documents as _, request};
 use cvlan_core::testing::World;
 use cvlan_core::testing::dns::{delete, edit, record, set_zone, words, world};
+use cvlan_core::testing::fleet::update;
 use cvlan_proto::v1;
 use serde_json::json;
 
@@ -52,6 +53,23 @@ fn a_removed_target_stays_out_and_the_files_own_edits_apply() {
             world.apply_document(&file(listed));
             world.restart();
             assert_eq!(targets(&world), expected, "{first}, then {listed}, run {run}");
+        }
+    }
+}
+
+#[test]
+fn a_file_does_not_agree_with_the_removal_of_a_target_that_it_cannot_find() {
+    for (command, listed) in [(edit(1, "mail", None), "web mail"), (delete(1), "web")] {
+        let mut world = with_record("tls.example.net", listed);
+        world.ok(command);
+        let expected = world.exported().names;
+        let settings = json!({"nodes": {"net/web": {}}, "names": {KEY: {"to": words(listed)}}});
+        let stale =
+            v1::ApplyRequest { keep_restrictions: Some(true), ..request(settings, &["names"]) };
+        for name in ["quarantined", "web"] {
+            world.ok(update(1, json!({"name": name})));
+            world.apply_document(&stale);
+            assert_eq!(world.exported().names, expected, "{listed}, as {name}");
         }
     }
 }

@@ -105,11 +105,21 @@ pub(super) fn plan_names(planner: &mut Planner, settings: &v1::Settings) -> Resu
         }
         if entry.kind == NameKind::Record {
             let record = Setting::dns_name(ResourceKind::Name.as_str(), cvlan, &name.stored());
-            planner.listed_records.insert(record, entry.values.is_some());
+            let is_complete = has_known_targets(planner, &entry);
+            planner.listed_records.insert(record, is_complete);
         }
         plan_entry(planner, &entry, cvlan, name)?;
     }
     Ok(())
+}
+
+/// An absent machine may be a removed target that was renamed or deleted since. Its file does not agree with the removal.
+fn has_known_targets(planner: &Planner, entry: &Entry<'_>) -> bool {
+    let is_absent = |target: &String| {
+        target_node_name(entry.path, target).is_ok_and(|name| planner.node_named(&name).is_none())
+    };
+    let targets = entry.values.clone().map(Vec::<String>::from);
+    targets.is_some_and(|targets| !targets.iter().any(is_absent))
 }
 
 fn plan_entry(

@@ -43,7 +43,7 @@ pub(super) struct Planner {
     pub seen: BTreeMap<String, BTreeSet<u64>>,
     /// The routes that the document lists.
     pub listed_routes: BTreeSet<Setting>,
-    /// The document's DNS records, and whether it lists their targets.
+    /// The document's DNS records, and whether all their targets are known.
     pub listed_records: BTreeMap<Setting, bool>,
     /// The tenant before the plan.
     pub original: Arc<TenantState>,

@@ -364,7 +364,8 @@ fn is_stated(
         Some(ResourceKind::Gateway) => prunes(Section::Gateways),
         Some(ResourceKind::Name) => match planner.listed_records.get(&Setting::new(kind, identity))
         {
-            Some(has_targets) if !field.is_empty() => *has_targets,
+            Some(false) => false,
+            Some(true) if !field.is_empty() => true,
             _ => prunes(Section::Names),
         },
         Some(ResourceKind::Domain) => prunes(Section::Domains),
