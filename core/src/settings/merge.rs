@@ -2,7 +2,7 @@
 //!
 //! A part of the set conflicts with an edit if it overwrites the edit, and gives access.
 
-use crate::settings::fields::Action;
+use crate::settings::fields::{Action, ResourceKind};
 use crate::settings::grants::{Grants, Outlook, Part};
 use crate::state::ledger::{Entry, Setting};
 use cvlan_proto::v1::ResourceChange;
@@ -47,6 +47,8 @@ fn overwrites(item: &ResourceChange, edit: &Entry) -> bool {
     match Action::parse(&item.action) {
         Some(Action::Delete) | None => true,
         Some(_) if field.is_empty() => edit.values.is_empty(),
+        // Each target of a DNS record is a part of its own.
+        Some(_) if item.kind == ResourceKind::Name.as_str() => false,
         Some(Action::Create) => lacks_edit(written.unwrap_or_default()),
         Some(Action::Update) => written.is_some_and(lacks_edit),
     }
@@ -57,7 +59,7 @@ mod tests {
     use super::*;
     use crate::generator::{Generator, KINDS};
     use crate::settings::review::undone_revocations;
-    use crate::settings::{Lookup, ResourceKind, diff};
+    use crate::settings::{Lookup, diff};
     use crate::testing::given;
     use crate::{Command, State};
     use std::collections::BTreeSet;

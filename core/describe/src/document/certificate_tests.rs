@@ -1,9 +1,10 @@
 //! A stale file meets the commands that took certificates from a record's targets.
 
 use super::tests::{Documents as _, request};
-use cvlan_core::testing::World;
+use cvlan_core::settings::{Intent, Lookup, Review, Reviewer, diff};
 use cvlan_core::testing::dns::{delete, edit, record, set_zone, words, world};
 use cvlan_core::testing::fleet::update;
+use cvlan_core::testing::{World, tenant};
 use cvlan_proto::v1;
 use serde_json::json;
 
@@ -72,6 +73,23 @@ fn a_file_does_not_agree_with_the_removal_of_a_target_that_it_cannot_find() {
             assert_eq!(world.exported().names, expected, "{listed}, as {name}");
         }
     }
+}
+
+#[test]
+fn an_earlier_removal_of_a_target_does_not_block_the_revert_of_a_deletion() {
+    let mut world = with_record("tls.example.net", "web mail");
+    world.ok(edit(1, "mail", None));
+    let before = world.state.clone();
+    let events = world.seq + 1..u64::MAX;
+    world.ok(delete(1));
+
+    let intent = Intent { events, keeps_restrictions: true, ..Intent::default() };
+    let reviewer = Reviewer { verdict: &|it| intent.verdict(it), shows_authors: true };
+    let items = diff(&world.state, &before, tenant(1));
+    let lookup = Lookup::new(&world.state, tenant(1)).unwrap();
+    let plan = Review::of(lookup, items.clone(), reviewer).plan;
+    assert_eq!(plan.items, items);
+    assert!(plan.notes.is_empty(), "{:?}", plan.notes);
 }
 
 #[test]
