@@ -145,6 +145,15 @@ impl Lab<'_> {
 #[test]
 fn both_networks_work_and_keep_their_addresses_apart() {
     with_lab(|lab| {
+        // Other software marks packets too.
+        filter(
+            lab.agent.netns,
+            "add table ip other
+            add chain ip other early { type filter hook input priority -300; }
+            add rule ip other early iifname \"cvlan0\" meta mark set 0x3f00\n",
+        );
+        lab.wait_for_both_networks();
+
         // A host of the local network still cannot use the range.
         let neighbour = lab.tailnet.net;
         ip(&format!("-n {} addr add 100.64.0.77/32 dev wan", neighbour.0));

@@ -11,8 +11,9 @@ use super::state::Networks;
 use cvlan_system::tailscale::{IPV4_RANGE, InputChain};
 use ipnet::IpNet;
 
-/// The bit in the mark of a packet that gets no exemption. The other marks of `cvland` and of Tailscale lack this bit.
-const SUSPECT_MARK: u32 = 0x100;
+/// A packet gets no exemption if its mark has all these bits. A single bit would also match the marks of other software:
+/// Cilium uses 0xf00, and mwan3 uses 0x3f00. The other marks of `cvland` and of Tailscale lack 0x100.
+const SUSPECT_MARK: u32 = 0x188;
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Exemption {
@@ -27,7 +28,7 @@ impl Exemption {
         let own = networks.filtered_address();
         let tailnet = &networks.tailnet;
         let mut matches = vec![format!(
-            "iifname \"{ifname}\" ip saddr {IPV4_RANGE} meta mark & {SUSPECT_MARK:#x} == 0"
+            "iifname \"{ifname}\" ip saddr {IPV4_RANGE} meta mark & {SUSPECT_MARK:#x} != {SUSPECT_MARK:#x}"
         )];
         // Local programs connect to the machine's CVLAN address too.
         let local = own.map(|own| own.addr()).filter(|own| !tailnet.peers.contains(own));
