@@ -33,6 +33,8 @@ const ENFORCEMENT_ATTEMPTS: u32 = 40;
 const RETRANSMIT_INTERVAL_MIN: Duration = Duration::from_millis(150);
 /// All attempts must end within the 15 seconds for which an acceptor waits.
 const RETRANSMIT_INTERVAL_MAX: Duration = Duration::from_secs(2);
+/// Without `tcp_diag`, every path is unmeasured. All attempts must then end within the 5 seconds for which `ssh-keyscan` waits.
+const ASSUMED_ROUND_TRIP: Duration = Duration::from_millis(700);
 /// Further queries get the shortest interval. Slow peers could otherwise fill the acceptors' socket, and delay revocations.
 const SLOW_QUERIES_MAX: usize = 256;
 /// Maximum numbers of queued lookups and of held SYNs. Further packets are dropped, and their senders repeat them.
@@ -122,7 +124,6 @@ impl Ident {
     }
 
     /// Asks whether `node` has opened a connection to this machine. Returns `None` without a response.
-    /// A path with an unknown `round_trip` counts as slow.
     pub(super) async fn ask_origin(
         &self,
         node: Uuid,
@@ -135,7 +136,8 @@ impl Ident {
         };
         let is_busy = self.pending.lock().len() >= SLOW_QUERIES_MAX;
         let longest = if is_busy { RETRANSMIT_INTERVAL_MIN } else { RETRANSMIT_INTERVAL_MAX };
-        let interval = round_trip.unwrap_or(longest).clamp(RETRANSMIT_INTERVAL_MIN, longest);
+        let interval =
+            round_trip.unwrap_or(ASSUMED_ROUND_TRIP).clamp(RETRANSMIT_INTERVAL_MIN, longest);
         let query = self.new_query(IdentKind::OriginQuery, node, flow)?;
         self.ask(voucher, query, ORIGIN_ATTEMPTS, interval).await
     }
@@ -384,8 +386,8 @@ mod tests {
             (Some(1_000), 5_900, Some(true)),
             (Some(1_000), 6_100, None),
             (Some(60_000), 12_100, None),
-            (None, 11_900, Some(true)),
-            (None, 12_100, None),
+            (None, 4_100, Some(true)),
+            (None, 4_300, None),
         ] {
             let verdict = verdict_on_path(round_trip_ms, SOURCE, delay_ms, |_| {}).await;
             assert_eq!(verdict, expected, "{round_trip_ms:?} {delay_ms}");
