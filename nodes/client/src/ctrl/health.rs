@@ -57,8 +57,9 @@ impl SshBlock {
         let is_source = |own: v1::Self_| own.ssh.is_some_and(|ssh| !ssh.targets.is_empty());
         faults.retain(|fault| fault.code != SSH_IDENTITY_SHARED);
         if !self.is_confirmed && store.position()?.own.is_none_or(is_source) {
-            let detail = "cvland has not confirmed that it keeps containers from using this machine's \
-                identity; it needs to run in this version: check `cvlancli status` there";
+            let detail = "containers on this machine might be able to use its SSH identity, because \
+                cvland has not reported that it blocks them. cvland may be stopped, or older than \
+                cvlan-ctrl. Run `cvlancli status` on the machine, and restart cvland in either case";
             faults.insert(0, new_fault(SSH_IDENTITY_SHARED, detail));
         }
         faults.truncate(FAULTS_MAX);

@@ -36,8 +36,10 @@ impl AgentPaths {
     pub(super) async fn require_vouching(&self, node: Uuid, ends: TcpEnds) -> Result<()> {
         let request = GrantRequest::Vouch { node, client: ends.client, server: ends.server.ip() };
         let verdict: Option<bool> = query(&grant_socket(&self.cvland_socket), request).await?;
-        let is_confirmed = verdict
-            .context("its agent or gateway does not respond, or is too old to vouch for it")?;
+        let is_confirmed = verdict.context(
+            "the client's agent or gateway did not confirm who opened this connection; \
+             check that it is running, and has version 0.5 or later",
+        )?;
         ensure!(is_confirmed, "the node {node} has not opened this connection itself");
         Ok(())
     }
