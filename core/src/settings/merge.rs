@@ -4,6 +4,7 @@
 
 use crate::settings::fields::{Action, ResourceKind};
 use crate::settings::grants::{Grants, Outlook, Part};
+use crate::settings::record_targets::{TARGETS, changed_name, target_edit};
 use crate::state::ledger::{Entry, Setting};
 use cvlan_proto::v1::ResourceChange;
 use std::sync::Arc;
@@ -25,6 +26,10 @@ pub(super) fn conflicting_edits(outlook: &Outlook<'_>, item: &ResourceChange) ->
                 edits.filter(|it| overwrites(item, it)).collect()
             }
             Part::Field(field) => Vec::from_iter(ledger.edit(&setting.field(field))),
+            Part::Member { field, member } if field == TARGETS => {
+                let (cvlan, name) = changed_name(outlook.lookup.tenant, item);
+                Vec::from_iter(target_edit(outlook.lookup.tenant, cvlan, &name, member))
+            }
             Part::Member { field, member } => {
                 let node = if field == "tags" { &item.id } else { member };
                 let recreation = || ledger.edit(&Setting::new("node", node).whole());

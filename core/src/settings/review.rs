@@ -12,8 +12,8 @@ use crate::settings::fields::{Action, ResourceKind};
 use crate::settings::grants::{Outlook, Part};
 use crate::settings::merge::{Conflict, conflicting_edits};
 use crate::settings::plan::Plan;
+use crate::settings::record_targets::{TARGETS, keep_targets};
 use crate::settings::resource::{Lookup, new_value};
-use crate::settings::resources::dns::keep_targets;
 use crate::settings::revocation_fields::{RevocationField, restate_revocations};
 use crate::settings::step::note;
 use crate::settings::surplus::Surplus;
@@ -424,11 +424,11 @@ fn describe_edit(item: &ResourceChange, part: &Part) -> (&'static str, &'static 
     let is_added = |member| item.fields.iter().any(|it| it.is_set && it.after.contains(member));
     let is_target = |member| item.fields.iter().any(|it| it.before.contains(member));
     match (part, Action::parse(&item.action)) {
-        (Part::Member { field, member }, _) if field == "to" && is_target(member) => (
+        (Part::Member { field, member }, _) if field == TARGETS && is_target(member) => (
             "a target that a command added stays, because it replaces a removed one",
             "a target that a command added is removed",
         ),
-        (Part::Member { field, .. }, _) if field == "to" => (
+        (Part::Member { field, .. }, _) if field == TARGETS => (
             "a target that a command removed stays out, because it could obtain certificates",
             "a target that a command removed is added again, and can obtain certificates",
         ),

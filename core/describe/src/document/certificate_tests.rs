@@ -1,7 +1,7 @@
 //! A stale file meets the commands that took certificates from a record's targets.
 
 use super::tests::{Documents as _, request};
-use cvlan_core::settings::{Intent, Lookup, Review, Reviewer, diff};
+use cvlan_core::settings::{Intent, Lookup, Review, Reviewer, check_later_target_removals, diff};
 use cvlan_core::testing::dns::{delete, edit, record, set_zone, words, world};
 use cvlan_core::testing::fleet::update;
 use cvlan_core::testing::{World, tenant};
@@ -113,4 +113,32 @@ fn the_restriction_ends_only_with_a_file_that_agrees_or_overwrites_it() {
         removed("tls.example.net").apply_document(&overwriting),
         [format!("restriction_undone name {WIKI}"), updated]
     );
+}
+
+#[test]
+fn a_removed_target_does_not_return_through_the_wildcard() {
+    let mut world = with_record("tls.example.net", "web mail");
+    world.ok(edit(1, "mail", None));
+    let wildcard = format!("net/*.{WIKI}");
+    let settings = json!({"names": {&wildcard: {"to": ["web", "mail"]}}});
+    let renamed =
+        v1::ApplyRequest { keep_restrictions: Some(true), ..request(settings, &["names"]) };
+    for _ in 0..2 {
+        world.apply_document(&renamed);
+        assert_eq!(json!(world.exported().names[&wildcard].to), json!(["mail"]));
+    }
+}
+
+#[test]
+fn a_saved_plan_does_not_add_a_target_that_was_removed_since() {
+    let mut world = with_record("tls.example.net", "web");
+    let planned = world.first_tenant().clone();
+    world.ok(edit(1, "web git", None));
+    let result = world.first_tenant().clone();
+    check_later_target_removals(&planned, &planned, &result).unwrap();
+    check_later_target_removals(&planned, &result, &result).unwrap();
+
+    world.ok(edit(1, "web", None));
+    let refusal = check_later_target_removals(&planned, world.first_tenant(), &result).unwrap_err();
+    assert_eq!(refusal.code, "change_conflict");
 }

@@ -6,15 +6,13 @@ use crate::id::{CvlanId, Key, NameId, NodeId, TenantId};
 use crate::name::{DOMAIN, RESERVED_LABELS};
 use crate::nouns::Command;
 use crate::settings::fields::{Action, Fields, ResourceKind};
-use crate::settings::grants::{Grants, Outlook, Part};
-use crate::settings::resource::{
-    Field, Lookup, Record, Reference, Resource, TenantRevert, new_value,
-};
+use crate::settings::grants::{Grants, Outlook};
+use crate::settings::record_targets::{certificate_grants, changed_name};
+use crate::settings::resource::{Field, Lookup, Record, Reference, Resource, TenantRevert};
 use crate::settings::step::Step;
 use crate::state::ledger::Setting;
 use crate::state::{Ambiguous, TenantState};
-use cvlan_proto::v1::{FieldChange, ResourceChange};
-use std::collections::BTreeSet;
+use cvlan_proto::v1::ResourceChange;
 use std::net::IpAddr;
 
 pub(super) const RECORD: Resource = Resource {
@@ -101,44 +99,10 @@ fn read(lookup: Lookup<'_>, kind: NameKind, id: &str) -> Option<Record> {
 
 fn grants(outlook: &Outlook<'_>, change: &ResourceChange) -> Grants {
     let tenant = outlook.lookup.tenant;
-    let current = tenant.names.get(NameId::of(&change.id));
-    let cvlan = current.map_or_else(|| CvlanId::of(new_value(change, "cvlan")), |it| it.cvlan);
-    let name = current
-        .map_or_else(|| DnsName::from_stored(new_value(change, "name")), |it| it.name.clone());
-    let setting = Setting::dns_name(&change.kind, cvlan, &name.stored());
-
+    let (cvlan, name) = changed_name(tenant, change);
     let mut parts = Grants::whole_if(change, change.action == Action::Create.as_str()).parts;
-    if let Some(targets) = change.fields.iter().find(|it| it.field == "to")
-        && tenant.name_in_zone(&name).is_some()
-    {
-        parts.extend(certificate_grants(tenant, &setting, targets));
-    }
-    Grants { setting, parts }
-}
-
-/// The new targets that could obtain certificates. If a command has removed one of them, the targets that it would displace
-/// count too: a stale file must not leave a service without a target after it has moved.
-fn certificate_grants(tenant: &TenantState, record: &Setting, targets: &FieldChange) -> Vec<Part> {
-    let FieldChange { field, before, after, .. } = targets;
-    let has_client = |id: NodeId| tenant.nodes.get(&id).is_none_or(|node| node.has_client());
-    let added = after.iter().filter(|it| !before.contains(it));
-    let mut members = Vec::from_iter(added.filter(|it| it.parse().is_ok_and(has_client)));
-    if members.iter().any(|it| tenant.ledger.edit(&record.member(it)).is_some()) {
-        members.extend(before.iter().filter(|it| !after.contains(it)));
-    }
-    let part = |it: &String| Part::Member { field: field.clone(), member: it.clone() };
-    members.into_iter().map(part).collect()
-}
-
-/// Leaves these targets of a record as they are, and keeps the rest of its change.
-pub(in crate::settings) fn keep_targets(change: &mut ResourceChange, kept: &BTreeSet<String>) {
-    for targets in change.fields.iter_mut().filter(|it| it.field == "to") {
-        targets.after.retain(|it| !kept.contains(it));
-        targets.after.extend(targets.before.iter().filter(|it| kept.contains(*it)).cloned());
-        // The order of `NameEntry::targets`.
-        targets.after.sort_by_cached_key(|it| (it.parse::<IpAddr>().ok(), it.clone()));
-    }
-    change.fields.retain(|it| it.before != it.after);
+    parts.extend(certificate_grants(tenant, change));
+    Grants { setting: Setting::dns_name(&change.kind, cvlan, &name.stored()), parts }
 }
 
 impl From<NameKind> for ResourceKind {

@@ -5,7 +5,7 @@ use cvlan_core::State;
 use cvlan_core::id::{Seq, TenantId};
 use cvlan_core::machine::present_ms;
 use cvlan_core::policy::analysis::merge::check_merge;
-use cvlan_core::settings::{Lookup, Merge, Surplus};
+use cvlan_core::settings::{Lookup, Merge, Surplus, check_later_target_removals};
 use cvlan_raft::Head;
 use cvlan_runtime::base::analysis_pool::Lane;
 use cvlan_runtime::base::clock::now_ms;
@@ -69,12 +69,12 @@ pub(super) async fn check_merged_access(
 /// Covers the commands between a plan and its write, as while a prompt waits.
 pub(super) fn later_edits_guard(planned: Arc<Head<State>>, tenant: TenantId) -> Guard {
     Arc::new(move |before: &Head<State>, after: &State| {
-        let merge = Merge::of_later_edits(
-            Lookup::new(&planned.state, tenant)?.tenant,
-            Lookup::new(&before.state, tenant)?,
-            Lookup::new(after, tenant)?.tenant,
-            present_ms(before.time_ms, now_ms()),
-        );
+        let planned = Lookup::new(&planned.state, tenant)?.tenant;
+        let current = Lookup::new(&before.state, tenant)?;
+        let result = Lookup::new(after, tenant)?.tenant;
+        check_later_target_removals(planned, current.tenant, result)?;
+        let merge =
+            Merge::of_later_edits(planned, current, result, present_ms(before.time_ms, now_ms()));
         Ok(merge.map_or(Ok(()), check_merge)?)
     })
 }
