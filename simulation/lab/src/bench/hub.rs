@@ -192,11 +192,17 @@ impl WireGuard {
             process.map_err(|error| Skipped(format!("{error:#}; wireguard-go is required")))?;
         let device = Self { at, name, settings: dir.join(n.to_string()), process };
         let check = async || {
+            // The interface appears before the socket that `wg` needs.
+            std::fs::metadata(device.control_socket()).map_err(|error| error.to_string())?;
             let up = format!("link set {} mtu 1420 up", device.name);
             device.at.ip(&up).map_err(|error| format!("{error:#}"))
         };
         on_one_thread(poll("wireguard-go creates its interface", START_TIMEOUT, check))?;
         Ok(device)
+    }
+
+    fn control_socket(&self) -> String {
+        format!("/var/run/wireguard/{}.sock", self.name)
     }
 
     /// Makes it a hub for these public keys and addresses, with kernel forwarding. Returns its public key.
@@ -234,7 +240,7 @@ impl WireGuard {
 
 impl Drop for WireGuard {
     fn drop(&mut self) {
-        let _ = std::fs::remove_file(format!("/var/run/wireguard/{}.sock", self.name));
+        let _ = std::fs::remove_file(self.control_socket());
     }
 }
 

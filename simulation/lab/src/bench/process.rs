@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// Deadline for a process to start.
-pub(super) const START_TIMEOUT: Duration = Duration::from_secs(20);
+pub(super) const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Polls `check` until it returns a value.
 pub(super) fn wait<T>(

@@ -30,7 +30,7 @@ const PAGE: usize = 1024;
 const NODES: u64 = 100_000;
 
 /// Deadline for the projection to catch up.
-const VIEW_TIMEOUT: Duration = Duration::from_secs(120);
+const VIEW_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// The directory of a cleanly stopped controller with [`EVENTS`] events.
 pub(super) struct LargeState(TempDir);

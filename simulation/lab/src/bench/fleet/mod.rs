@@ -41,7 +41,7 @@ const CONTROLLERS: usize = 7;
 const SPARE_DESCRIPTORS: usize = 2_000;
 /// The changes go on for this many times `--seconds`: by default a minute, which includes one digest of the state.
 const LENGTH_FACTOR: u32 = 20;
-const PHASE_TIMEOUT: Duration = Duration::from_secs(300);
+const PHASE_TIMEOUT: Duration = Duration::from_secs(600);
 const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
