@@ -28,6 +28,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsConnector;
 
+/// Controllers classify a machine by its version until it reports its SSH state.
+pub(super) const AGENT_VERSION: &str = env!("CARGO_PKG_VERSION");
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 /// Maximum number of a generator's agents that wait for their first map. Reconnections have no such limit.
@@ -197,7 +199,7 @@ impl Agent {
             timeout(RESPONSE_TIMEOUT, upgrade).await?.map_err(|error| anyhow!(error))?;
         let hello = v1::Hello {
             checkpoint: self.checkpoint.map(|it| it.to_string()).unwrap_or_default(),
-            agent_version: "0".to_owned(),
+            agent_version: AGENT_VERSION.to_owned(),
             features: SUPPORTED_FEATURES
                 .into_iter()
                 .map(str::to_owned)
@@ -205,8 +207,7 @@ impl Agent {
                 .collect(),
             ..v1::Hello::default()
         };
-        let health =
-            v1::Heartbeat { health: Some(v1::Health::default()), ..v1::Heartbeat::default() };
+        let health = v1::Heartbeat { health: Some(health_report()), ..v1::Heartbeat::default() };
         stream
             .write_all(&[Frame::Hello(hello), Frame::Heartbeat(health)].map(encode).concat())
             .await?;
@@ -287,6 +288,17 @@ impl Agent {
             .filter(|_| is_acked)
             .map(|checkpoint| encode(Frame::Ack(v1::Ack { checkpoint }))))
     }
+}
+
+/// The report of an unlocked machine in a tenant without SSH rules. Controllers write its SSH state to the log.
+fn health_report() -> v1::Health {
+    let ssh = v1::SshReport {
+        vouches: true,
+        lacks_rule: true,
+        server: "off".to_owned(),
+        detail: String::new(),
+    };
+    v1::Health { ssh: Some(ssh), lock: Some(v1::LockReport::default()), ..v1::Health::default() }
 }
 
 /// The position of the first frame after its length, if it is complete.

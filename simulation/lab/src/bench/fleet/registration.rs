@@ -1,6 +1,6 @@
 //! Registers a generator's share of a tenant's machines. Several share a connection, because this phase is not measured.
 
-use super::agent::{Agent, Fleet};
+use super::agent::{AGENT_VERSION, Agent, Fleet};
 use super::generator::GENERATORS;
 use crate::bench::machines::Registered;
 use crate::https::Connection;
@@ -39,7 +39,9 @@ impl Registration {
     /// Retries after an election, as agents do.
     async fn register_batch(&self, fleet: &Fleet, numbers: &[usize]) -> anyhow::Result<Vec<Agent>> {
         let machine = |number: &usize| {
-            (*number, Machine::new(&format!("machine-{}", number - self.first_agent)))
+            let mut machine = Machine::new(&format!("machine-{}", number - self.first_agent));
+            machine.version = AGENT_VERSION;
+            (*number, machine)
         };
         let mut pending = Vec::from_iter(numbers.iter().map(machine));
         let mut agents = Vec::new();
