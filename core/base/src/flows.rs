@@ -172,7 +172,7 @@ fn check_record(record: &v1::FlowRecord) -> Result<(), &'static str> {
         record.bytes_received,
     ];
     if End::parse(&record.initiator).and(End::parse(&record.responder)).is_none() {
-        Err("an end is neither a node nor an address")
+        Err("a flow's source or destination is neither a node nor an address")
     } else if record.port > u32::from(port_max) {
         Err("a port does not fit its protocol")
     } else if record.first_s > record.last_s || u64::from(record.last_s) * 1000 >= HOUR_MS {
@@ -188,9 +188,9 @@ fn check_record(record: &v1::FlowRecord) -> Result<(), &'static str> {
 
 fn check_loss(loss: &v1::FlowLoss) -> Result<(), &'static str> {
     if !AGENT_LOSSES.contains(&loss.cause.as_str()) {
-        Err("a loss has an unknown cause")
+        Err("a gap in the flow log has an unknown cause")
     } else if loss.since_ms > loss.until_ms {
-        Err("a loss ends before it starts")
+        Err("a gap in the flow log ends before it starts")
     } else {
         Ok(())
     }

@@ -69,9 +69,9 @@ pub fn check_outlasts_timers(
         };
         if let Some(ResourceChange { kind, name, .. }) = repeated.iter().find(is_undone) {
             let detail = format!(
-                "change {0} already did this to {kind} {name}, and awaits confirmation, so its \
-                 rollback would undo your request too. First run `cvlanctl change confirm {0}` or \
-                 `cvlanctl change rollback {0}`",
+                "change {0} already made the same edit to {kind} {name}, and awaits \
+                 confirmation, so its rollback would undo your request too. First run \
+                 `cvlanctl change confirm {0}` or `cvlanctl change rollback {0}`",
                 change.id
             );
             return Err(Rejection::conflict("pending_change_blocked", detail));

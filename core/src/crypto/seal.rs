@@ -35,7 +35,7 @@ pub(crate) fn clear(sealed: &mut Option<Sealed>) {
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum SealError {
     /// Sealed under a key that this member lacks.
-    #[error("sealed under cluster key {0}, which is not on this member")]
+    #[error("the secret is encrypted with cluster key {0}, which is not on this member")]
     OtherKey(String),
     /// Altered, or sealed for another purpose.
     #[error("cannot decrypt the sealed secret: it was altered, or sealed for another purpose")]

@@ -999,7 +999,7 @@ mod tests {
             let stranger = TreeHead { origin: origin(Epoch([9; 16])), size, root: [9; 32] };
             let fault = check(&log.export("", 1, &[]), &[stranger]).unwrap_err();
             assert!(
-                fault.what.contains("your note belongs to the log") && fault.seq.is_none(),
+                fault.what.contains("your signed note belongs to the log") && fault.seq.is_none(),
                 "{fault}"
             );
             assert_eq!(fault.code, "note_of_other_log");

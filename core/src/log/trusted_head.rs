@@ -8,7 +8,8 @@ use super::note::{Note, NoteError, TreeHead};
 pub enum TrustedHeadError {
     /// The log is shorter than the tree head.
     #[error(
-        "your note covers {trusted} events, but the log has only {actual}: the log was truncated"
+        "your signed note covers {trusted} events, but the log has only {actual}: the \
+         log was truncated"
     )]
     Truncated {
         /// Number of events that the note covers.
@@ -17,14 +18,18 @@ pub enum TrustedHeadError {
         actual: u64,
     },
     /// The log has different events.
-    #[error("history was rewritten: the log is inconsistent with the {size} events of your note")]
+    #[error(
+        "history was rewritten: the log is inconsistent with the {size} events of your \
+         signed note"
+    )]
     Rewritten {
         /// Number of events that the note covers.
         size: u64,
     },
     /// The note does not match and belongs to another log.
     #[error(
-        "your note belongs to the log {trusted}, but this one is {actual}; use a note from this cluster"
+        "your signed note belongs to the log {trusted}, but this one is {actual}; use a \
+         note from this cluster"
     )]
     Foreign {
         /// Origin of the note.

@@ -149,9 +149,8 @@ impl Noun for ChangeCommand {
             Some(Kind::Pending(_)) => {
                 Effects::NONE.without_rollback("the request already has a rollback timer")
             }
-            Some(Kind::Confirmed(_) | Kind::RolledBack(_)) => {
-                Effects::NONE.without_rollback("a confirmation or rollback is final")
-            }
+            Some(Kind::Confirmed(_) | Kind::RolledBack(_)) => Effects::NONE
+                .without_rollback("a confirmation or rollback is final, and cannot be rolled back"),
             Some(Kind::Applied(_) | Kind::Reverted(_)) | None => Effects::NONE,
         }
     }

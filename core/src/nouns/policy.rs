@@ -344,9 +344,8 @@ impl Noun for PolicyCommand {
 
     fn effects(_: EventOrigin, event: &v1::PolicyEvent) -> Effects {
         match &event.kind {
-            Some(Kind::Changed(e)) if !e.trial_end.is_empty() => {
-                Effects::NONE.without_rollback("a confirmation or rollback is final")
-            }
+            Some(Kind::Changed(e)) if !e.trial_end.is_empty() => Effects::NONE
+                .without_rollback("a confirmation or rollback is final, and cannot be rolled back"),
             Some(Kind::Changed(_)) | None => Effects::NONE,
         }
     }

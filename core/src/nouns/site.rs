@@ -265,7 +265,9 @@ fn site_network_parse(text: &str) -> Result<IpNet, Rejection> {
     })?;
     let cause = match network {
         IpNet::V6(_) => ONE_PREFIX,
-        _ if is_internet(&network) => "a site's network cannot be the default route",
+        _ if is_internet(&network) => {
+            "a site's network cannot be the default route; specify the prefix of its LAN"
+        }
         _ => return Ok(network),
     };
     Err(Rejection::invalid("network_invalid", format!("{network}: {cause}")))

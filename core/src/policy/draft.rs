@@ -610,10 +610,9 @@ impl<'r> RuleParser<'r> {
         for term in &selector.0 {
             match term {
                 Term::Internet if is_source => {
-                    return Err(
-                        "internet is a destination: exit nodes accept no inbound connections"
-                            .to_owned(),
-                    );
+                    return Err("internet is a destination: exit nodes accept no inbound \
+                         connections, so remove it from the sources"
+                        .to_owned());
                 }
                 Term::Subnet(name) if !self.subnets.contains_key(&**name) => {
                     return Err(format!(

@@ -112,7 +112,8 @@ fn judge(change: &ResourceChange, scope: RevertScope, deletes_cvlan: bool) -> In
             if deletes_cvlan && classify(change) == Some((K::User, Action::Delete)) =>
         {
             return Inclusion::Keep(
-                "the user stays, because a deletion could not be undone; to delete the user, run `cvlanctl user delete`",
+                "the revert keeps this user, because a deletion could not be undone; to \
+                 delete the user, run `cvlanctl user delete`",
             );
         }
         RevertScope::Command { .. } => return Inclusion::Include,
@@ -146,7 +147,8 @@ fn judge(change: &ResourceChange, scope: RevertScope, deletes_cvlan: bool) -> In
             )
         }
         Some((_, Action::Delete)) if !prune => Inclusion::Keep(
-            "it was created later, so it stays unless you choose to delete newer resources (--prune)",
+            "this resource is newer than the state that you revert to, so it stays unless \
+             you choose to delete newer resources (--prune)",
         ),
         _ => Inclusion::Include,
     }
@@ -201,7 +203,8 @@ pub fn plan_revert(
             Some((ResourceKind::Cvlan, Action::Create)) => {
                 let mut tokens = lookup.tenant.tokens.values();
                 if tokens.any(|it| it.cvlan.text() == item.id && it.uses < it.max_uses) {
-                    let detail = "its unexpired tokens can enrol machines again";
+                    let detail = "once this CVLAN is restored, its unexpired tokens can enrol \
+                         machines again; remove unwanted ones with `cvlanctl token delete`";
                     notes.push(note(item, "", "tokens_usable", detail));
                 }
             }

@@ -425,12 +425,14 @@ fn describe_edit(item: &ResourceChange, part: &Part) -> (&'static str, &'static 
     let is_target = |member| item.fields.iter().any(|it| it.before.contains(member));
     match (part, Action::parse(&item.action)) {
         (Part::Member { field, member }, _) if field == TARGETS && is_target(member) => (
-            "a target that a command added stays, because it replaces a removed one",
-            "a target that a command added is removed",
+            "this DNS record keeps a target that an earlier command added in place of another",
+            "this change removes a target that an earlier command added to this DNS record",
         ),
         (Part::Member { field, .. }, _) if field == TARGETS => (
-            "a target that a command removed stays out, because it could obtain certificates",
-            "a target that a command removed is added again, and can obtain certificates",
+            "a target that an earlier command removed from this DNS record stays out, \
+             because it could obtain certificates",
+            "a target that an earlier command removed from this DNS record is added again, \
+             and can obtain certificates",
         ),
         (Part::Member { member, .. }, _) if is_added(member) => {
             ("removed MEMBERS stay out", "MEMBERS that a command removed are added again")

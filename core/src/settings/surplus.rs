@@ -95,7 +95,7 @@ impl Surplus {
 
     pub fn refusal(&self) -> Rejection {
         let cause = match self.edits.iter().all(|it| self.compared.contains(it)) {
-            true => "Your change removes other access, which would stay open",
+            true => "That version still allows other access that your change removes",
             false => {
                 "The kept version allows access that your change does not, and the command is too old to check whether it added that access"
             }

@@ -47,7 +47,9 @@ impl Limits<'_> {
             // Only a scheduled expiry is announced. With `--key-expiry now`, an administrator demands a new login.
             NodeAction::Renew if key.is_expired && !key.is_expiry_announced => {
                 let detail = format!(
-                    "the key of {name} was expired by a command, or while the machine was cut off; its owner can log in and renew it"
+                    "the key of {name} was expired by a command, or while the machine was \
+                     cut off, so the help desk cannot renew it; its owner can log in and \
+                     renew it"
                 );
                 Err(Rejection::forbidden("forbidden", detail))
             }

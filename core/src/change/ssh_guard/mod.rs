@@ -152,7 +152,13 @@ impl Write<'_> {
         }
         states_after_rollback([self.before, self.after], self.tenant, self.ctx.present_ms())
             .try_for_each(|[before, after]| self.compare(&before, &after))
-            .map_err(|it| reword(it, "if a pending change is rolled back", ", or wait for its end"))
+            .map_err(|it| {
+                reword(
+                    it,
+                    "if a pending change is rolled back",
+                    ", or wait until the pending change is confirmed or rolled back",
+                )
+            })
     }
 }
 

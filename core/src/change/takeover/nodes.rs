@@ -55,7 +55,13 @@ impl Takeover<'_> {
             .filter(|node| node.cvlan == self.cvlan && node.is_app());
         let unlisted: Vec<_> = apps.filter(|node| !listed.contains(&node.id)).cloned().collect();
         for node in unlisted {
-            self.note(KEPT, "node", &node.name, "the other server does not have it");
+            self.note(
+                KEPT,
+                "node",
+                &node.name,
+                "this node is not on the server that you import from; delete it here if it \
+                 is no longer needed",
+            );
         }
 
         // A node without an address must not get that of a later node.
@@ -140,7 +146,10 @@ impl Takeover<'_> {
         {
             return Ok(());
         }
-        Err(invalid("its name is reserved for another node; rename it at the other server"))
+        Err(invalid(
+            "its name is reserved for another node; rename it on the server that you import \
+             from",
+        ))
     }
 
     /// Each command reads the whole CVLAN, so a refused batch is bisected to find its refused nodes.

@@ -31,7 +31,13 @@ impl Takeover<'_> {
                 Some(existing) => self.note(KEPT, "user", &existing.name, ""),
                 // The user may have been deleted here, and the policy may still have this id.
                 None if self.is_repeat => {
-                    self.note(SKIPPED, "user", &user.name, "a repeated takeover creates no user");
+                    self.note(
+                        SKIPPED,
+                        "user",
+                        &user.name,
+                        "a repeated takeover creates no user; if the user is needed, run \
+                         `cvlanctl user create`",
+                    );
                     continue;
                 }
                 None => self.create_user(derived, user, password_hash)?,
@@ -82,7 +88,10 @@ impl Takeover<'_> {
 
         let login = match self.identity(user) {
             Some((provider, subject)) => self.link_user(id, provider, subject)?,
-            None if user.identity.is_empty() => "needs a password for the next login".to_owned(),
+            None if user.identity.is_empty() => {
+                "needs a password for the next login; set one with `cvlanctl user passwd`"
+                    .to_owned()
+            }
             None => format!(
                 "no provider matches {}; run `cvlanctl user link` before the next login",
                 user.identity
@@ -151,7 +160,8 @@ impl Takeover<'_> {
                 self.note(KEPT, "group", &group.name, "");
             } else {
                 let detail = "the existing group has different users, and a repeated takeover \
-                    changes no group; edit it with `cvlanctl group`";
+                     changes no group; edit it with `cvlanctl group add` or `cvlanctl group \
+                     remove`";
                 self.note(SKIPPED, "group", &group.name, detail);
             }
         }

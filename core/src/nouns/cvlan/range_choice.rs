@@ -81,7 +81,8 @@ impl<'t> RangeChoice<'t> {
         let ipv4 = match request.ipv4_cidr.as_deref() {
             None => cvlan.ipv4,
             Some(AUTO) if !apps => {
-                let detail = "an automatic IPv4 range is for Tailscale apps; turn them on too, or specify a CIDR";
+                let detail = "the IPv4 range `auto` needs Tailscale apps to be turned on; add --apps \
+                     on, or specify a CIDR";
                 return Err(Rejection::invalid("cidr_invalid", detail));
             }
             Some(AUTO) if app_range::IPV4_RANGE.contains(&cvlan.ipv4) => cvlan.ipv4,
@@ -113,8 +114,12 @@ impl<'t> RangeChoice<'t> {
         apps: bool,
         global_id: [u8; 5],
     ) -> Result<Option<Ipv6Net>, Rejection> {
-        let no_prefix =
-            || Rejection::invalid("cidr_invalid", "cannot generate a unique local prefix");
+        let no_prefix = || {
+            Rejection::invalid(
+                "cidr_invalid",
+                "cannot generate a unique local prefix; specify an IPv6 CIDR",
+            )
+        };
         let range = match text {
             "" => return Ok(None),
             AUTO if apps => self.first_free(app_range::ipv6_candidates())?,
@@ -140,7 +145,8 @@ impl<'t> RangeChoice<'t> {
                 && !self.controller_ips.iter().any(|ip| range.contains(ip))
         };
         candidates.find(|range| is_free((*range).into())).ok_or_else(|| {
-            let detail = "no range of this size that Tailscale apps support is free in this tenant; specify a smaller one";
+            let detail = "this tenant has no free range of this size in the address space that \
+                 Tailscale apps support; specify a smaller range";
             Rejection::conflict("ranges_exhausted", detail)
         })
     }

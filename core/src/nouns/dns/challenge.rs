@@ -41,11 +41,12 @@ fn parse(request: &v1::AcmeChallengeRequest) -> Result<String, Rejection> {
     let text = request.name.strip_suffix('.').unwrap_or(&request.name);
     if text.len() > TXT_NAME_MAX || !text.bytes().all(|byte| is_base64url(byte) || byte == b'.') {
         return Err(invalid(
-            "the name of a challenge must be a DNS name of at most 253 characters, without *",
+            "the name of an ACME challenge must be a DNS name of at most 253 characters, \
+             without *",
         ));
     }
     let name = text.to_ascii_lowercase().strip_prefix(CHALLENGE_PREFIX).map(str::to_owned);
-    name.ok_or_else(|| invalid("the name of a challenge must begin with _acme-challenge."))
+    name.ok_or_else(|| invalid("the name of an ACME challenge must begin with _acme-challenge."))
 }
 
 /// Returns `None` for a repeated request. No refusal depends on another tenant, or shows that another node has the name.
@@ -58,9 +59,9 @@ pub(super) fn decide(
 ) -> Result<Option<(TenantId, v1::NameChallenged)>, Rejection> {
     let refused = |detail: String| Rejection::forbidden("challenge_refused", detail);
     let caller = if let Actor::Node(id, _) = actor { state.node_find(*id) } else { None };
-    let (tenant, node) = caller
-        .filter(|(_, node)| node.wg_key == *node_key)
-        .ok_or_else(|| refused("only an enrolled machine or app can publish a challenge".into()))?;
+    let (tenant, node) = caller.filter(|(_, node)| node.wg_key == *node_key).ok_or_else(|| {
+        refused("only an enrolled machine or app can publish an ACME challenge".into())
+    })?;
     if let Some((cause, _)) = node.status.explain(&node.name) {
         return Err(refused(format!("{} {cause}, so it obtains no certificates", node.name)));
     }
@@ -68,7 +69,11 @@ pub(super) fn decide(
     let name = parse(request)?;
     let zone = tenant.zone.as_ref().ok_or_else(zone_unknown)?;
     if !zone.contains(&name) {
-        return Err(refused(format!("{name} is outside this tenant's zone, {}", zone.name)));
+        return Err(refused(format!(
+            "{name} is outside this tenant's zone, {}; order a certificate for a name in \
+             that zone",
+            zone.name
+        )));
     }
     let record = tenant.entitling_records(node, &name).next();
     let record = record.ok_or_else(|| refused(explain_missing_record(tenant, node, &name)))?;
@@ -102,7 +107,9 @@ fn explain_missing_record(tenant: &TenantState, node: &Node, name: &str) -> Stri
     let remedy = if tenant.entitling_records(node, parent).any(|it| it.name.labels() == wildcard) {
         format!("order {wildcard} instead, or add that record")
     } else {
-        "order it on a target, or see `cvlanctl tenant zone get`".to_owned()
+        "order the certificate on a node that the record points to, or see `cvlanctl \
+         tenant zone get`"
+            .to_owned()
     };
     format!("no record {name} has {} as its target; {remedy}", node.name)
 }
@@ -112,7 +119,8 @@ fn check_rate(earlier: &[Challenge], now_ms: u64, node: &str) -> Result<(), Reje
     let Some(oldest) = recent.nth(HOURLY_MAX - 1) else { return Ok(()) };
     let minutes = (oldest.time_ms + HOUR_MS - now_ms).div_ceil(60_000);
     let detail = format!(
-        "{node} has published {HOURLY_MAX} challenges in the last hour, which is the limit; try again in {minutes} min"
+        "{node} has published {HOURLY_MAX} ACME challenges in the last hour, which is \
+         the limit; try again in {minutes} min"
     );
     Err(Rejection::conflict("challenge_limit", detail))
 }

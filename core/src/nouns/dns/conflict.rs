@@ -63,7 +63,8 @@ impl TenantState {
         let mut names = outside.map(|entry| entry.name.labels());
         match names.find(|name| zones.iter().any(|zone| strip_zone(name, zone).is_some())) {
             Some(inside) => Err(taken(format!(
-                "the DNS name {inside} would be in the zone of CVLAN {name}; delete it first"
+                "the DNS name {inside} would be in the zone of CVLAN {name}; delete that \
+                 DNS name first"
             ))),
             None => Ok(()),
         }

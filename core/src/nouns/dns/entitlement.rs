@@ -37,7 +37,9 @@ impl TenantState {
         }
         let Node { name, id, .. } = node;
         let detail = format!(
-            "this record grants certificates, and the machine {name} has taken that server's name from its own host name; if it is the right machine, first run `cvlanctl node approve {id}`"
+            "this record lets its targets obtain certificates, but the machine {name} chose \
+             its own name, and could be posing as the known server of that name; if it is \
+             the right machine, first run `cvlanctl node approve {id}`"
         );
         Err(Rejection::conflict("name_unaccepted", detail).at_field("to"))
     }
@@ -131,7 +133,9 @@ impl NameEntry {
         }
         (!names.is_empty()).then(|| {
             format!(
-                "the targets of {} can obtain certificates that also cover the records of other nodes: {list}",
+                "the targets of {} can obtain certificates that also cover the records of \
+                 other nodes: {list}; if that is not intended, give those records names \
+                 outside this record's domain",
                 self.name.labels()
             )
         })
@@ -155,7 +159,9 @@ impl NameEntry {
         let app = apps.find(|node| tenant.app_public_name(node).is_some_and(|it| it == name))?;
         let cvlan = &tenant.cvlans.get(&self.cvlan)?.record.name;
         Some(format!(
-            "the app {} takes {name} as its own name for `tailscale serve`; that app then needs full names such as NODE.{cvlan}.{DOMAIN} in `--exit-node` and in userspace mode",
+            "the app {} takes {name} as its own name for `tailscale serve`; on that app, \
+             refer to other nodes by full names such as NODE.{cvlan}.{DOMAIN} in \
+             `--exit-node` and in userspace mode",
             app.name
         ))
     }

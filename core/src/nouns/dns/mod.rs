@@ -144,7 +144,8 @@ impl Decision<'_> {
         // A revert may restore an absolute name after the CVLAN was renamed to its zone.
         if parsed != *name {
             return Err(syntax::reserved(format!(
-                "{text} is in the CVLAN's own zone; add it again"
+                "{text} cannot be restored, because it now is in the CVLAN's own zone; add \
+                 a record with `cvlanctl name add`"
             )));
         }
         conflict::check_available(self.state, (tenant, cvlan), kind, name)?;

@@ -17,7 +17,7 @@ pub(super) fn permit_name(
     let cause = match name {
         DnsName::Absolute(_) => "is outside the CVLAN's own zone",
         DnsName::Relative(label) if RESERVED_LABELS.contains(&&**label) => {
-            "is a name that hosts trust to configure themselves"
+            "is one that hosts query for automatic configuration"
         }
         DnsName::Relative(_) => return Ok(()),
     };

@@ -246,7 +246,12 @@ fn a_domain_warns_of_private_servers_without_a_route() {
     let before = warnings(&w);
     assert!(before.len() == 2 && before[0].contains("leads to 192.168.1.53"), "{before:?}");
     w.ok(route_via(1, "192.168.1.0/24"));
-    assert_eq!(warnings(&w), ["no node of CVLAN net has the address 10.0.0.99"]);
+    assert_eq!(
+        warnings(&w),
+        [
+            "no node of CVLAN net has the address 10.0.0.99, so DNS queries to it fail; correct the domain's servers"
+        ]
+    );
 }
 
 #[test]

@@ -54,14 +54,21 @@ fn server_warning(tenant: &TenantState, cvlan: &Cvlan, server: IpAddr) -> Option
         IpAddr::V6(v6) => cvlan.ipv6.is_some_and(|range| range.contains(&v6)),
     };
     if is_in_cvlan {
-        let warning = || format!("no node of CVLAN {} has the address {server}", cvlan.name);
+        let warning = || {
+            format!(
+                "no node of CVLAN {} has the address {server}, so DNS queries to it fail; \
+             correct the domain's servers",
+                cvlan.name
+            )
+        };
         return (!has_node_at(tenant, server)).then(warning);
     }
     let is_private = non_internet_ranges().iter().any(|range| range.contains(&server))
         && !host_local_ranges().any(|range| range.contains(&server));
     (is_private && tenant.route_for_address(cvlan.id, server).is_none()).then(|| {
         format!(
-            "no route of CVLAN {} leads to {server}, so only machines in its network can query it; add one with `cvlanctl route add`",
+            "no route of CVLAN {} leads to {server}, so only machines in that DNS server's \
+             local network can query it; add a route with `cvlanctl route add`",
             cvlan.name
         )
     })
@@ -131,8 +138,9 @@ impl NameEntry {
         // The public zone has no other names to hide.
         (!is_routed && tenant.certificate_name(self).is_none()).then(|| {
             format!(
-                "on apps, this record hides all names below {name}, and its other record types; to keep them, run \
-                 `cvlanctl domain add {name} --servers ADDRESS`"
+                "on apps, this record hides all names below {name}, and that name's other \
+                 record types, such as MX; to let apps resolve them, run `cvlanctl domain \
+                 add {name} --servers ADDRESS`"
             )
         })
     }

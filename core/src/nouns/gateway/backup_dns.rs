@@ -65,7 +65,10 @@ impl Gateway {
         for vrouter in self.vrouters.iter().filter_map(|id| state.vrouters.get(id)) {
             let name = &vrouter.name;
             let report = self.backup_dns_report(vrouter).ok_or_else(|| {
-                format!("vrouter {name} has not reported support for it; start or upgrade vrouterd")
+                format!(
+                    "vrouter {name} has not reported support for backup DNS; start or \
+                     upgrade vrouterd"
+                )
             })?;
             if vrouter.joined.as_ref().is_none_or(|joined| !joined.serves_dns) {
                 return Err(format!("vrouter {name} does not answer DNS queries"));
@@ -111,18 +114,25 @@ impl Gateway {
         };
         let endpoint = |id| state.vrouters.get(id).map(|vrouter| vrouter.endpoint(self.number));
         if endpoint(one) == endpoint(other) {
-            return Err("the vrouters share an endpoint, so DNS fails over with it".to_owned());
+            return Err("the vrouters share an endpoint, so DNS fails over with it, and needs no \
+                 backup server"
+                .to_owned());
         }
         let cvlan = state.tenants.get(&self.tenant).and_then(|it| it.cvlans.get(&self.cvlan));
         let cvlan = cvlan.ok_or_else(String::new)?;
         let range = cvlan.record.ipv4;
-        let address = cvlan
-            .record
-            .backup_dns_address()
-            .ok_or_else(|| format!("the range {range} is too small to spare an address"))?;
+        let address = cvlan.record.backup_dns_address().ok_or_else(|| {
+            format!(
+                "the range {range} is too small to spare an address for backup DNS; widen \
+                 the range"
+            )
+        })?;
         match cvlan.pool4.is_available(u32::from(address).into()) {
             true => Ok(address),
-            false => Err(format!("a node has its address, {address}; change that node's address")),
+            false => Err(format!(
+                "a node has the backup DNS server's address, {address}; change that node's \
+                 address"
+            )),
         }
     }
 
@@ -375,7 +385,11 @@ mod tests {
         let mut w = unreported("10.7.0.0/24");
         assert_eq!(move_phone(&mut w, "10.7.0.253"), Ok(()));
         let mut w = reported(w);
-        assert!(shown(&w).contains("a node has its address, 10.7.0.253"), "{}", shown(&w));
+        assert!(
+            shown(&w).contains("a node has the backup DNS server's address, 10.7.0.253"),
+            "{}",
+            shown(&w)
+        );
         assert_eq!(move_phone(&mut w, "10.7.0.9"), Ok(()));
         assert_eq!(shown(&w), "192.0.2.2:61820");
         assert_eq!(move_phone(&mut w, "10.7.0.253"), Err("address_unavailable"));

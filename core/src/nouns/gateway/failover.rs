@@ -316,7 +316,8 @@ fn check_capacity(state: &State, vrouter: &VRouter, number: u32) -> Result<(), R
     let name = &vrouter.name;
     if vrouter.is_draining {
         let detail = format!(
-            "vrouter {name} is draining and accepts no new gateways; stop draining it first"
+            "vrouter {name} is draining and accepts no new gateways; stop draining it first \
+             with `cvlanctl vrouter drain {name} --off`"
         );
         return Err(Rejection::conflict("vrouter_draining", detail));
     }
@@ -373,8 +374,8 @@ pub(crate) fn seal(
     let sender = state.vrouters.get(&from).and_then(|vrouter| vrouter.box_key);
     let Some(sender) = sender.filter(|_| to.box_key.is_some_and(|key| key.as_slice() == box_key))
     else {
-        let detail = "the box key of one of the two vrouters has changed; GET /vrouter/gateways returns \
-             the current keys";
+        let detail = "the public encryption key (box key) of one of the two vrouters has changed; \
+             GET /vrouter/gateways returns the current keys";
         return Err(Rejection::conflict("box_key_other", detail));
     };
     let sealed_key = BASE64.decode(&request.sealed_key).unwrap_or_default();

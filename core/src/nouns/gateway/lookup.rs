@@ -19,6 +19,6 @@ pub fn hosted_gateways(
 
 /// The rejection for a CVLAN without a gateway.
 pub fn no_gateway(cvlan: &str) -> Rejection {
-    let detail = format!("CVLAN {cvlan} has no gateway; set one first");
+    let detail = format!("CVLAN {cvlan} has no gateway; set one first with `cvlanctl gateway set`");
     Rejection::not_found("gateway_not_found", detail)
 }

@@ -138,7 +138,10 @@ fn choose_name(
     names.find(|name| !taken(name)).ok_or_else(|| {
         Rejection::conflict(
             "node_exists",
-            format!("nodes with names like {host:?} already exist in this CVLAN"),
+            format!(
+                "nodes with names like {host:?} already exist in this CVLAN; give this \
+                 machine another host name"
+            ),
         )
     })
 }

@@ -265,7 +265,7 @@ fn check_endpoints_editable(meta: &Meta, node: &Node) -> Result<(), Rejection> {
     if node.is_app() {
         return Err(Rejection::conflict(
             "endpoints_reported",
-            "a Tailscale app finds its own endpoints",
+            "a Tailscale app finds its own endpoints, so you cannot set them",
         ));
     }
     if !node.runs_agent() || matches!(meta.actor, Actor::Node(..)) {

@@ -160,7 +160,9 @@ fn check_claimable(
     if has_name || !needs_name {
         return Ok(());
     }
-    let detail = "your account was set up under another name; ask your administrator to run `cvlanctl user link` with your subject";
+    let detail = "your account was set up under another name; ask your administrator to run \
+         `cvlanctl user link` with your subject (your account's id at the identity \
+         provider)";
     Err(Rejection::conflict("rename_needs_link", detail))
 }
 

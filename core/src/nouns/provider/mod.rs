@@ -120,7 +120,7 @@ fn changed_settings(
     request::check(&new, change.tenant)?;
     // The stored secret is never sent to another issuer.
     if new.issuer != old.issuer && change.client_secret.is_none() {
-        let detail = "a new issuer needs its client secret";
+        let detail = "a new issuer needs its client secret; specify both in the same request";
         return Err(Rejection::invalid("provider_invalid", detail));
     }
     seal_check(state, change.client_secret.as_ref())?;

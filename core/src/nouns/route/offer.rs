@@ -95,8 +95,9 @@ impl Route {
         let offers = BTreeSet::from_iter(kept.chain([subnet]));
         let offers = Vec::from_iter(offers.iter().map(ToString::to_string)).join(",");
         Some(format!(
-            "{} is a user's machine. If it forwards only the routes that it offers, its owner has to run \
-             `sudo cvlancli set --offer-routes {offers}`",
+            "{} is a user's machine. It may refuse to forward a route that it does not \
+             offer; in that case, its owner has to run `sudo cvlancli set --offer-routes \
+             {offers}`",
             router.name
         ))
     }

@@ -135,7 +135,11 @@ impl TenantState {
             _ if !detail.is_empty() => (state, detail),
             (NodeKind::App, Off) => (Off, "run `tailscale set --ssh` there"),
             (NodeKind::Machine, Off) => (Off, "run `cvlancli ssh on` there"),
-            (NodeKind::App, Unknown) => (Unknown, "a report needs feature level 11"),
+            (NodeKind::App, Unknown) => (
+                Unknown,
+                "the app's SSH state is unknown, because a report needs feature level 11; \
+                 upgrade all controllers",
+            ),
             (NodeKind::Machine, Unknown) => (
                 Unknown,
                 "it has not reported yet; that needs an agent of 0.5 or later, and feature level 11",

@@ -510,7 +510,10 @@ fn join(
 /// Returns the event for a vrouter's report about itself, if anything changed.
 fn about(vrouter: &VRouter, request: &v1::VRouterAboutRequest) -> Result<Option<Kind>, Rejection> {
     let Some(joined) = &vrouter.joined else {
-        let detail = format!("vrouter {} has not joined yet", vrouter.name);
+        let detail = format!(
+            "vrouter {} has not joined yet; start vrouterd with its join token",
+            vrouter.name
+        );
         return Err(Rejection::conflict("vrouter_not_joined", detail));
     };
     let endpoint = match request.endpoint.as_str() {

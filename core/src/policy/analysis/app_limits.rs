@@ -43,8 +43,8 @@ pub(super) fn warnings(
 
     let mut shown: Vec<_> = all.by_ref().take(WARNINGS_MAX).collect();
     if all.next().is_some() {
-        let more =
-            "there are more warnings about apps; `cvlanctl why` shows those of one connection";
+        let more = "there are more warnings about apps than are listed; run `cvlanctl why` to see \
+             the warnings for one connection";
         shown.push(general_warning(more.to_owned()));
     }
     shown

@@ -24,7 +24,8 @@ pub(super) const RESOURCE: Resource = Resource {
     is_read_only: false,
     has_secret: true,
     tenant_revert: TenantRevert::NoteUpdates(
-        "reverting a whole tenant leaves API keys unchanged; use `cvlanctl api-key`",
+        "reverting a whole tenant leaves API keys unchanged; if needed, use `cvlanctl \
+         api-key create` or `cvlanctl api-key delete`",
     ),
     find: None,
     key: |tenant, id| Key::ApiKey(tenant, ApiKeyId::of(id)),

@@ -35,7 +35,8 @@ pub(super) const RESOURCE: Resource = Resource {
     is_read_only: true,
     has_secret: true,
     tenant_revert: TenantRevert::Keep(
-        "an identity provider is not restored; use `cvlanctl provider`",
+        "an identity provider is not restored by a revert; undo the change with \
+         `cvlanctl provider create`, `update` or `delete`",
     ),
     find: None,
     key: |tenant, id| Key::Provider(tenant, ProviderId::of(id)),

@@ -28,7 +28,8 @@ pub(super) const RESOURCE: Resource = Resource {
     is_read_only: false,
     has_secret: true,
     tenant_revert: TenantRevert::NoteUpdates(
-        "reverting a whole tenant leaves tokens unchanged; use `cvlanctl token`",
+        "reverting a whole tenant leaves tokens unchanged; to replace this token, use \
+         `cvlanctl token create` and `cvlanctl token delete`",
     ),
     find: None,
     key: |tenant, id| Key::Token(tenant, TokenId::of(id)),

@@ -25,7 +25,10 @@ pub(super) const RESOURCE: Resource = Resource {
     permission: Permission::UsersWrite,
     is_read_only: true,
     has_secret: true,
-    tenant_revert: TenantRevert::Keep("a webhook is not restored; use `cvlanctl webhook`"),
+    tenant_revert: TenantRevert::Keep(
+        "a webhook is not restored by a revert; undo the change with `cvlanctl webhook \
+         create`, `update` or `delete`",
+    ),
     find: None,
     key: |tenant, id| Key::Webhook(tenant, WebhookId::of(id)),
     candidates: |sides| {

@@ -144,7 +144,11 @@ fn check_new_name(
     let Some((other, _)) = others.find(|(_, value)| value.eq_ignore_ascii_case(name)) else {
         return Ok(());
     };
-    let detail = format!("{name:?} already is the source of group {}", other.name);
+    let detail = format!(
+        "{name:?} already is the source of group {}; give the group another name at the \
+         provider",
+        other.name
+    );
     Err(Rejection::conflict("group_exists", detail))
 }
 

@@ -111,8 +111,8 @@ impl<'p> Layout<'p> {
         if slots.count() * periods_ms.len() > u16::MAX.into()
             || steps.sum::<u64>() > MERGE_STEPS_MAX
         {
-            let detail = "the SSH rules have too many different accounts and check periods to \
-                analyse; use fewer distinct periods";
+            let detail = "the SSH rules have too many different accounts and `check` periods to \
+                 analyse; use fewer distinct periods";
             return Err(Rejection::conflict("policy_too_complex", detail));
         }
         Ok(Self { slots, periods_ms })
