@@ -99,7 +99,7 @@ fn takeover_keeps_access_and_reports_the_rest() {
         "skipped node broken its column tags is invalid",
         "skipped route 10.2.0.0/24 via db the node does not advertise it",
         "skipped route 10.3.0.0/24 via db it is not approved",
-        "differs policy line 2 bob@ matches no user, or several",
+        "differs policy line 2 bob@ matches no user, or several, so it is skipped",
         "differs policy line 9 SSH rule ssh-1 is skipped",
         "wider rule grant-2 (line 6) 100.64.0.3/32 matches its nodes over both",
         "also allows 203.0.113.7/32 through every exit node",

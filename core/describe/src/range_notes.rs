@@ -300,8 +300,10 @@ impl RangeChange<'_> {
             let mut addresses = endpoints.map(|endpoint| endpoint.ip());
             let address =
                 addresses.find(|it| self.new.has_address(*it) && !self.old.has_address(*it))?;
-            let detail =
-                format!("the new range overlaps its local network, where it has {address}");
+            let detail = format!(
+                "the new range overlaps this node's local network, where it has {address}, \
+                     so local hosts or peers may be unreachable from it; choose another range"
+            );
             Some(note(ResourceKind::Node, node.id.text(), &node.name, LOCAL_OVERLAP, detail))
         });
         notes.take(OVERLAPS_MAX)

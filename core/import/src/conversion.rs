@@ -93,7 +93,8 @@ fn check_existing_group(
     let is_same = group.nodes.is_empty() && listed == Some(&users);
     Ok((!is_same).then(|| {
         format!(
-            "group {name} already exists; the rules use its present members, not those of the file"
+            "group {name} already exists; the rules use its present members, not those of the \
+             file; check the group's members"
         )
     }))
 }

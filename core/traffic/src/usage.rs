@@ -152,7 +152,7 @@ fn classify<'s>(
         return (UNKNOWN, format!("records are missing between {}", name_some(nodes.iter())));
     }
     if matches_erased(evaluator, live) {
-        return (UNKNOWN, "it may apply to erased records".to_owned());
+        return (UNKNOWN, "the rule may match flow logs that were erased".to_owned());
     }
     match live.rule.effect {
         Effect::Allow => (UNUSED, "no recorded conversation".to_owned()),

@@ -60,7 +60,8 @@ pub fn tenant_from_env() -> Option<String> {
 pub fn warn_if_tenant_overridden(saved: &str) {
     if let Some(tenant) = tenant_from_env().filter(|tenant| tenant != saved) {
         print_message(&format!(
-            "warning: while CVLAN_TENANT is set, commands use the tenant {tenant:?}"
+            "warning: while CVLAN_TENANT is set, commands use the tenant {tenant:?}; unset it \
+             to use the saved default"
         ));
     }
 }

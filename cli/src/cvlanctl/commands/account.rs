@@ -190,7 +190,7 @@ impl Login {
         if (is_user || self.trust.is_some()) && api_key_from_env() != Ok(String::new()) {
             print_message(
                 "warning: while CVLAN_API_KEY is set, commands use that key instead of this \
-                 session",
+                 session; unset it to use the session",
             );
         }
         Ok(())

@@ -95,9 +95,9 @@ impl Scopes {
     pub fn for_role(&self, role: &str) -> Option<StringList> {
         if self.scope.is_empty() && role == "tenantadmin" {
             print_message(
-                "warning: without --scope, the role tenantadmin can create administrators, who \
-                 keep their access after this credential is deleted; most scripts need only \
-                 --scope network",
+                "warning: without --scope, a credential with the role tenantadmin can create \
+                 administrators, who keep their access after this credential is deleted; most \
+                 scripts need only --scope network",
             );
         }
         (!self.scope.is_empty()).then(|| self.scope.clone().into())

@@ -112,8 +112,9 @@ pub fn print_plan(global: &Global, plan: &v1::ChangePlan) -> Result<(), Failure>
     }
     if let count @ 1.. = count(REVOCATION_KEPT) {
         print_message(&format!(
-            "warning: {} kept, so the revoked nodes, keys or users do not get their access back; \
-             undo one with `cvlanctl revert EVENT`, or all with --undo-revocations",
+            "warning: {} kept, so the revoked nodes, keys or users do not get their access \
+             back; undo one revocation with `cvlanctl revert EVENT`, or all with \
+             --undo-revocations",
             plural(count, "revocation")
         ));
     }

@@ -41,7 +41,8 @@ impl Consequences {
     fn or_warn(list: Option<ConsequenceList>) -> Self {
         if list.is_none() {
             print_message(
-                "warning: this controller is too old to list the affected routes, rules and tokens",
+                "warning: this controller is too old to list the affected routes, rules and \
+                 tokens; check them yourself",
             );
         }
         Self(list.unwrap_or_default())

@@ -142,7 +142,9 @@ fn print_diff(global: &Global, diff: &Parsed<v1::Diff>) -> Result<(), Failure> {
     }
     if diff.omitted > 0 {
         let omitted = plural(diff.omitted as usize, "more resource");
-        print_message(&format!("warning: {omitted} not shown; select a type or a shorter period"));
+        print_message(&format!(
+            "warning: {omitted} not shown; select a resource type or a shorter period"
+        ));
     }
     Ok(())
 }

@@ -103,7 +103,10 @@ async fn add_cluster_diagnostics(
     }
     for name in members.items.iter().filter(|it| it.voter).map(|it| &it.name) {
         if !files.is_null() && files.get(name).is_none() {
-            print_message(&format!("warning: {name} is not responding; its files are missing"));
+            print_message(&format!(
+                "warning: {name} is not responding; its files are missing from the archive, so \
+                 run this command on that controller too"
+            ));
         }
     }
     Ok(())

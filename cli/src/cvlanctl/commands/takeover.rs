@@ -230,8 +230,9 @@ fn warn_of_custom_ranges(network: &v1::TakeoverNetwork) {
     for (range, usual) in ranges {
         if range.parse::<IpNet>().is_ok_and(|range| !usual.contains(&range)) {
             print_message(&format!(
-                "warning: {range} is outside {usual}; the imported rules treat its addresses as \
-                 subnets. If a rule means a node, remove `subnet:` before the node's address"
+                "warning: {range} is outside {usual}, Tailscale's range for nodes; the imported \
+                 rules treat its addresses as subnets. If a rule means a node, remove `subnet:` \
+                 before the node's address"
             ));
         }
     }

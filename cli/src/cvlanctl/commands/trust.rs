@@ -243,8 +243,10 @@ async fn exchange(
 pub async fn login(client: &mut Client, trust: String, token_file: &Path) -> Result<User, Failure> {
     let response = exchange(client, client.context.home.clone(), trust, token_file).await?;
     if response.token_type != "Bearer" {
-        return Err(Failure::usage("this trust gives registration tokens, not sessions")
-            .hint("use `cvlanctl trust exchange`"));
+        return Err(Failure::usage(
+            "this trust (OIDC login for CI jobs) gives registration tokens, not sessions",
+        )
+        .hint("use `cvlanctl trust exchange`"));
     }
     client.context.clear_session();
     client.context.access_token = response.access_token;

@@ -206,8 +206,8 @@ fn print_plan(global: &Global, plan: &UserSyncPlan) -> Result<(), Failure> {
         ),
         (
             &plan.ignored_groups,
-            "ignoring these groups of the file, because no group here takes its users from them \
-             (see `cvlanctl group update --from`)",
+            "ignoring these groups of the file, because no group of this tenant takes its users \
+             from them (see `cvlanctl group update --from`)",
         ),
     ] {
         if !names.is_empty() {

@@ -39,7 +39,8 @@ fn check_subject(user: &User, entry: &v1::UserSettings) -> Result<(), String> {
             user.name
         )),
         (None, Some(subject)) => Err(format!(
-            "a login at an identity provider created user {}; if you mean that user, add `subject: {subject:?}`",
+            "a login at an identity provider created user {}, so the name alone may match \
+             another person; if you mean that user, add `subject: {subject:?}`",
             user.name
         )),
         _ => Ok(()),
@@ -252,8 +253,8 @@ pub(super) fn check_omitted_members(
 
 pub(super) fn widens_access(name: &str, rule: &str) -> Rejection {
     let detail = format!(
-        "{name} does not exist, and skipping it would let it bypass rule {rule} once it is added; \
-         create or enrol it first, or remove it from this entry"
+        "{name} does not exist, and would bypass rule {rule} if it were added later; create or \
+         enrol it first, or remove it from this entry"
     );
     Rejection::conflict("reference_missing", detail)
 }

@@ -104,7 +104,8 @@ fn plan_ranges(
     planner.run(path, Command::Cvlan(change)).map_err(|rejection| match rejection.code {
         "renumbering_unconfirmed" => {
             let detail = format!(
-                "the CVLAN has {}, which the file's ranges do not contain; export an outdated file again, or renumber the nodes with --renumber",
+                "the CVLAN has {}, which the file's ranges do not contain; if the file is \
+                 outdated, export it again; otherwise renumber the nodes with --renumber",
                 current.ranges().join(" and ")
             );
             path.locate(Rejection::conflict("settings_immutable", detail))
@@ -226,9 +227,14 @@ pub(super) fn plan_routes(planner: &mut Planner, settings: &v1::Settings) -> Res
         }
         match planner.resolve_node(path.field("via"), via)? {
             Some(router) => plan_route(planner, path, subnet, &router, route)?,
-            None => {
-                planner.note(path, "node_not_found", format!("its router {via} does not exist"))
-            }
+            None => planner.note(
+                path,
+                "node_not_found",
+                format!(
+                    "its router {via} does not exist, so the route is skipped; apply again once \
+                     the router has enrolled"
+                ),
+            ),
         }
     }
     Ok(())
@@ -271,7 +277,8 @@ fn plan_route(
         }
         None if approved == Some(false) => {
             let detail = format!(
-                "the route is skipped, because it is not approved and {via} does not advertise it"
+                "the route is skipped, because it is not approved and {via} does not advertise \
+                 it; to create it, set `approved: true`"
             );
             planner.note(path, "route_not_found", detail);
             return Ok(());

@@ -246,7 +246,8 @@ fn parse_addresses(
     fn parse<A: std::str::FromStr>(path: Path<'_>, text: &str) -> Result<Option<A>, Rejection> {
         let invalid = |_| {
             path.invalid(format!(
-                "{text:?} is not an address of this family; write it without a prefix length"
+                "{text:?} is not an address of this field's IP version; write one without a \
+                 prefix length"
             ))
         };
         (!text.is_empty()).then(|| text.parse().map_err(invalid)).transpose()
@@ -428,7 +429,14 @@ fn resolve_exit(
     };
     let found = planner.resolve_node(path, &name)?.map(|exit| exit.id);
     if found.is_none() {
-        planner.note(path, "node_not_found", format!("the exit node {name} does not exist"));
+        planner.note(
+            path,
+            "node_not_found",
+            format!(
+                "the exit node {name} does not exist, so this setting is skipped; apply again once \
+             that node has enrolled"
+            ),
+        );
     }
     Ok(found.filter(|id| Some(*id) != node.details.exit()).map(|id| id.text()))
 }

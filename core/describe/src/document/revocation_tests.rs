@@ -128,7 +128,9 @@ fn a_note_has_the_line_to_add_and_shows_the_author_only_with_users() {
     let mut w = office();
     let ann = Actor::User(user(1), "ann".to_owned());
     let event = w.when(ann, update(1, json!({"status": "disabled"}))).unwrap()[0].seq;
-    let hint = format!("to undo that, add `seen: {event}` to its entry");
+    let hint = format!(
+        "to undo this revocation, add `seen: {event}` to the node or user in the settings file"
+    );
     for (shows_users, author) in [(true, " by ann"), (false, "")] {
         let notes = w.plan(tenant(1), &status("active"), shows_users).unwrap().notes;
         assert_eq!(notes[0].detail, format!("it stays disabled; event {event}{author}; {hint}"));

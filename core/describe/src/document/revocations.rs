@@ -169,17 +169,20 @@ fn add_seen_hints(notes: &mut [ChangeNote], contested: &[(Verdict, Arc<Entry>)])
         it.code == "revocation_kept" && ["status", "role"].contains(&it.field.as_str())
     };
     for note in notes.iter_mut().filter(is_kept) {
-        note.detail += &match Vec::from_iter(by_subject.get(&note.id).into_iter().flatten())
-            .as_slice()
-        {
-            [] => continue,
-            [only] => format!("; to undo that, add `seen: {only}` to its entry"),
-            [earlier @ .., last] => {
-                format!(
-                    "; to undo all its revocations, add `seen: {last}, alsoSeen: {earlier:?}` to its entry"
-                )
-            }
-        };
+        note.detail +=
+            &match Vec::from_iter(by_subject.get(&note.id).into_iter().flatten()).as_slice() {
+                [] => continue,
+                [only] => format!(
+                    "; to undo this revocation, add `seen: {only}` to the node or user in the \
+                 settings file"
+                ),
+                [earlier @ .., last] => {
+                    format!(
+                        "; to undo all revocations of this node or user, add `seen: {last}, \
+                     alsoSeen: {earlier:?}` to its entry in the settings file"
+                    )
+                }
+            };
     }
 }
 
@@ -294,8 +297,8 @@ fn addition_note(planner: &Planner, (key, seq): &(EntryKey, Seq)) -> Option<Chan
         field: field.to_owned(),
         code: "revocation_added".to_owned(),
         detail: format!(
-            "it is {state} already, and this file is recorded as a second revocation; to restore \
-             its access later, you must undo both"
+            "it is {state} already, and applying this file records a second revocation; to \
+             restore its access later, you must undo both"
         ),
     })
 }

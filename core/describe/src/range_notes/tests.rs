@@ -43,7 +43,7 @@ fn a_widening_names_what_misses_the_added_addresses() {
     let want = [
         "file_outdated cvlan net: existing WireGuard files keep working, but 2 devices will need a new one to reach the added addresses",
         "old_address rule whole: 10.0.0.0/24 does not cover the new range; use cvlan:net to match all nodes of the CVLAN",
-        "local_overlap node web: the new range overlaps its local network, where it has 10.0.1.9",
+        "local_overlap node web: the new range overlaps this node's local network, where it has 10.0.1.9, so local hosts or peers may be unreachable from it; choose another range",
     ];
     assert_eq!(notes("10.0.0.0/22"), want);
 }

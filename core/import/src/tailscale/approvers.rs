@@ -27,7 +27,10 @@ pub(super) fn convert(
                 add(&mut all, selectors, names_of(prefix.parse().map_err(invalid)?), list)?;
             }
         } else {
-            selectors.note(value, format!("{field} in autoApprovers has no equivalent"));
+            selectors.note(
+                value,
+                format!("{field} in autoApprovers has no equivalent, so it is skipped"),
+            );
         }
     }
     all.retain(|_, approvers| !approvers.is_empty());
@@ -56,7 +59,10 @@ fn add(
         if converted.len() < count {
             selectors.note(
                 part,
-                format!("{word} is skipped as an approver: only users, groups and tags approve"),
+                format!(
+                    "{word} is skipped as an approver: only users, groups and tags approve \
+                     routes"
+                ),
             );
         }
         for name in &names {

@@ -138,7 +138,13 @@ impl<'p> Selectors<'p> {
             return vec![format!("tag:{tag}")];
         }
         if let Some(known) = self.known.filter(|_| word == "autogroup:tagged") {
-            self.note(part, format!("{word} does not match tags that are created later"));
+            self.note(
+                part,
+                format!(
+                    "{word} does not match tags that are created later; add such tags to the \
+                     rules yourself"
+                ),
+            );
             return known.tags.values().map(|tag| format!("tag:{tag}")).collect();
         }
         match word {
@@ -245,7 +251,7 @@ impl<'p> Selectors<'p> {
         if let Some(known) = self.known {
             let name = known.logins.get(login.strip_suffix('@').unwrap_or(login));
             if name.is_none() {
-                self.note(part, format!("{login} matches no user, or several"));
+                self.note(part, format!("{login} matches no user, or several, so it is skipped"));
             }
             return name.cloned();
         }
@@ -278,8 +284,8 @@ impl<'p> Selectors<'p> {
                 part,
                 format!(
                     "*@{domain} becomes group {name}, with each user NAME whose address is \
-                     NAME@{domain}. The group does not update itself, so add users with a \
-                     password and future users by hand"
+                     NAME@{domain}. The group does not update itself, so add password-login \
+                     users and future users to it yourself"
                 ),
             );
         }

@@ -93,8 +93,9 @@ impl<'s> Evidence<'s> {
         let formers =
             hosts.filter_map(|host| evaluator.recording.former(host)).filter(|it| !it.is_continued);
         let names = BTreeSet::from_iter(formers.map(|former| &former.node.name));
-        let text = "these nodes had another owner or other tags, and their earlier traffic counts \
-            for their former owner or tags";
+        let text = "these nodes had another owner or other tags, and the suggested rules allow their \
+             earlier traffic only for the former owner or tags; check that they keep the access \
+             they need";
         (!names.is_empty()).then(|| format!("{text}: {}", name_all(names.iter())))
     }
 }

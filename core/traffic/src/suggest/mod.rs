@@ -59,7 +59,11 @@ pub fn suggest(names: &Names<'_>, recording: &Recording, now_ms: u64) -> v1::Pol
         )]);
     }
     if evidence.connections.is_empty() && evidence.pings.is_empty() {
-        warnings.push("no traffic justifies a rule yet, so the policy is unchanged".to_owned());
+        warnings.push(
+            "no traffic justifies a rule yet, so the policy is unchanged; try again when more \
+             traffic is recorded"
+                .to_owned(),
+        );
         return suggester.unchanged(warnings);
     }
 
@@ -234,7 +238,7 @@ impl<'s> Suggester<'s> {
             }
         }
         warnings.push(format!(
-            "could not narrow {}, because the result would be rejected: {}",
+            "could not narrow {}, because the narrower policy would be invalid: {}",
             name_all(kept.iter()),
             rejection.detail
         ));

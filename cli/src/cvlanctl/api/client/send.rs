@@ -100,7 +100,10 @@ impl Client {
         let result = self.call_once(AccountGet.query("consistency", "linearizable"), &()).await;
         // The command's own request reports every other error.
         if result.is_err_and(|failure| failure.code == "no_leader") {
-            print_message("warning: the cluster has no leader, so results may be out of date");
+            print_message(
+                "warning: the cluster has no leader, so results may be out of date; check \
+                 `cvlanctl status`",
+            );
         }
     }
 

@@ -88,7 +88,8 @@ impl Client {
                 Err(failure) if failure.code == "session_invalid" => {}
                 Err(failure) if failure.code == "no_leader" => {
                     print_message(
-                        "warning: the cluster has no leader, so controllers may accept this session until it expires",
+                        "warning: the cluster has no leader, so the logout is not recorded, and \
+                         controllers may accept this session until it expires",
                     );
                 }
                 Err(failure) => return Err(failure),

@@ -155,9 +155,10 @@ impl Add {
                     join_token_parse(&token).map(|claims| claims.addresses).unwrap_or_default();
                 if addresses.iter().all(|address| is_loopback(address)) {
                     print_message(
-                        "warning: all cluster members advertise a loopback address; first start \
-                         one with --cluster-listen 0.0.0.0:8445 --advertise-cluster HOST:8445, \
-                         or specify it with --join",
+                        "warning: all cluster members advertise a loopback address, which other \
+                         hosts cannot reach; first restart a member with --cluster-listen \
+                         0.0.0.0:8445 --advertise-cluster HOST:8445, or give the new member a \
+                         reachable address with --join",
                     );
                 }
                 print_message(&format!(

@@ -392,8 +392,8 @@ impl Reissue {
             node = form.record(client, t, node).await;
         } else if node.config_state == "outdated" {
             print_message(&format!(
-                "{name} has an outdated file, and this output lacks its private key. For a \
-                 complete file, {}. Add --mark-current if you insert the key yourself",
+                "{name} has an outdated WireGuard file, and this output lacks its private key. \
+                 For a complete file, {}. Add --mark-current if you insert the key yourself",
                 new_file_advice(&node)
             ));
         }

@@ -100,7 +100,8 @@ pub fn owner_warning(node: &Node) -> Option<String> {
     let name = &node.name;
     let owner = node.owner.as_ref().filter(|_| !node.config_state.is_empty())?;
     Some(format!(
-        "warning: {name} belongs to {owner}. You will hold its private key, and {owner} cannot replace its file afterwards"
+        "warning: {name} belongs to {owner}. You will hold the device's private key, and \
+         {owner} cannot replace its WireGuard file afterwards"
     ))
 }
 

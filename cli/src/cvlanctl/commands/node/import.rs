@@ -185,7 +185,9 @@ async fn check(client: &mut Client, t: &str, devices: Vec<Device>) -> Result<(),
             }
         }
         print_message(&format!(
-            "warning: the controller cannot check these devices together, so it checks each batch of up to {BATCH_SIZE} separately"
+            "warning: the controller cannot check these devices together, so it checks each \
+             batch of up to {BATCH_SIZE} separately; a conflict between batches may stop the \
+             import partway"
         ));
     }
     for batch in batches {

@@ -27,7 +27,8 @@ impl PolicyClient<'_> {
             Err(failure) if failure.code == "route_not_found" => {}
             // The rules matter more than the names.
             Err(failure) => print_message(&format!(
-                "warning: deleted resources are shown by id: {}",
+                "warning: deleted resources are shown by id, because their names could not be \
+                 read: {}",
                 failure.detail
             )),
         }

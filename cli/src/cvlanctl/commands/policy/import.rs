@@ -25,8 +25,9 @@ use std::collections::BTreeSet;
 /// A selector that matches no machine.
 pub const NO_MACHINE: &str = "0.0.0.0/32";
 
-const MEMBER_WARNING: &str = "the role member can no longer add, tag, group, enable or approve nodes that these SSH rules \
-match, or create tokens for them; those commands fail with ssh_admin_required";
+const MEMBER_WARNING: &str = "the role member can no longer add, tag, group, enable or approve nodes that these SSH \
+     rules match, or create tokens for them; those commands fail with ssh_admin_required, so a \
+     tenantadmin must run them";
 
 /// `cvlanctl policy import`
 #[derive(Args)]
@@ -212,7 +213,8 @@ impl PolicyClient<'_> {
         let result = self.preview_file(&import.policy(converted, &groups), None).await;
         if result.is_err_and(|failure| is_too_old(&failure)) {
             print_message(
-                "warning: this cluster is too old for SSH rules, so the import omits them",
+                "warning: this cluster is too old for SSH rules, so the import omits them; \
+                 upgrade all controllers, then import again",
             );
             converted.remove_ssh();
         }
@@ -230,7 +232,8 @@ impl PolicyClient<'_> {
             // A file without SSH rules would delete those that an administrator has added.
             Err(failure) if failure.code == "ssh_admin_required" && !self.may_have_ssh().await => {
                 print_message(
-                    "warning: SSH rules need the role tenantadmin, so the import omits them",
+                    "warning: SSH rules need the role tenantadmin, so the import omits them; \
+                     ask a tenantadmin to run the import",
                 );
                 converted.remove_ssh();
                 self.apply(&import.policy(&converted, &[]), &options).await

@@ -78,7 +78,9 @@ impl PolicyClient<'_> {
                 file.to_mut().set_ssh(Vec::new());
             } else {
                 print_message(
-                    "warning: an older cvlanctl wrote this file without the SSH rules, so they stay; `ssh: []` deletes them",
+                    "warning: an older cvlanctl wrote this file without the SSH rules, so they \
+                     stay unchanged; to delete the policy's SSH rules, add `ssh: []` to the \
+                     file",
                 );
             }
         }
@@ -230,7 +232,9 @@ fn fallback_file<M>(file: &PolicyFile, result: &Result<M, Failure>) -> Option<Po
 
 pub fn warn_of_omitted_descriptions() {
     warn(vec![
-        "this cluster is too old for the descriptions of rules, so they are omitted".to_owned(),
+        "this cluster is too old for the descriptions of rules, so they are omitted; upgrade \
+         all controllers, then run the command again"
+            .to_owned(),
     ]);
 }
 

@@ -272,7 +272,8 @@ impl<'a> Creator<'a> {
     ) -> Result<Revoke, Failure> {
         let Some(list) = list else {
             print_message(&format!(
-                "warning: cannot list what {} created; --cascade will ask separately",
+                "warning: cannot list what {} created; --cascade will ask separately before it \
+                 revokes anything",
                 self.name
             ));
             confirm(question, false)?;

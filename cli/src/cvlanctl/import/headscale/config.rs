@@ -8,7 +8,8 @@ const EPHEMERAL_TIMEOUT: &str = "set CVLAN_EPHEMERAL_TIMEOUT on the controllers"
 /// Headscale applies this by default.
 const VERIFIED_EMAIL: (&str, &str) = (
     "oidc.email_verified_required",
-    "a provider admits unverified addresses by default; refuse them with `provider create --require-claim email_verified=true`",
+    "an identity provider admits unverified e-mail addresses by default; refuse them with \
+     `provider create --require-claim email_verified=true`",
 );
 const TAILDROP: (&str, &str) = (
     "taildrop",
@@ -18,7 +19,11 @@ const TAILDROP: (&str, &str) = (
 
 /// Settings that are not imported, each with its replacement.
 const NOT_IMPORTED: [(&str, &str); 17] = [
-    ("dns.base_domain", "names become NODE.CVLAN.internal; keep others with `cvlanctl name add`"),
+    (
+        "dns.base_domain",
+        "DNS names become NODE.CVLAN.internal; add old names that you still need with `cvlanctl \
+         name add`",
+    ),
     ("dns.nameservers.global", "clients use their own resolvers"),
     ("dns.nameservers.split", "use `cvlanctl domain add`"),
     ("dns.search_domains", "the search domain is CVLAN.internal"),
@@ -28,7 +33,8 @@ const NOT_IMPORTED: [(&str, &str); 17] = [
     ("derp.paths", "the controllers are the only relays"),
     (
         "oidc.issuer",
-        "run `cvlanctl provider create` before the takeover, with the options of the other oidc settings; by default it admits every account",
+        "run `cvlanctl provider create` before the takeover, with the options of the other oidc \
+         settings; by default the provider admits every account",
     ),
     (
         "oidc.allowed_domains",
