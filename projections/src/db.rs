@@ -186,7 +186,11 @@ impl Views {
     fn check_corruption<T>(&self, result: Result<T, Error>) -> Result<T, Error> {
         match result {
             Err(error) if error.is_corruption() => {
-                tracing::warn!(%error, path = %self.path.display(), "the view is corrupt");
+                tracing::warn!(
+                    %error,
+                    path = %self.path.display(),
+                    "the view is corrupt; the controller rebuilds it from the log"
+                );
                 self.damaged.store(true, Ordering::Release);
                 Err(Error::Busy)
             }

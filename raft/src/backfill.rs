@@ -203,7 +203,11 @@ async fn chunk<M: StateMachine, RT: AsyncRuntime>(
         let accepted = wal.prepend(files, &entries)?;
         // The entries are stored even if this write fails: proofs then start from later roots.
         if accepted && let Err(error) = tree::write_base(files, &base) {
-            tracing::warn!(%error, "cannot write the base roots for Merkle proofs");
+            tracing::warn!(
+                %error,
+                "cannot store the Merkle tree hashes for older events, so audit proofs on this \
+                 controller start at a later event; check the disk"
+            );
         }
         Ok(accepted)
     };

@@ -91,7 +91,11 @@ impl<RT: AsyncRuntime> Digests<RT> {
         if let (Some(own), Some(attested)) = (inner.own.get(&seq), inner.attested.get(&seq))
             && own != attested
         {
-            tracing::error!(%seq, "this replica's state differs from the state that the leader attested");
+            tracing::error!(
+                %seq,
+                "this controller's state differs from the leader's at a checkpoint; stop this \
+                 controller, then run `cvlan-api rebuild`"
+            );
             self.diverged.store(seq.0, Relaxed);
         }
     }

@@ -170,7 +170,11 @@ async fn report<M: StateMachine, RT: AsyncRuntime>(
     tracing::error!(leader = link.to, "{}", lost.explain());
     let write = move |files: &dyn Files| fork_marker::write(files, lost);
     if let Err(error) = on_disk::<RT, _>(&shared.disk, Lane::Work, write).await.flatten() {
-        tracing::warn!(%error, "cannot record the lost events in the data directory");
+        tracing::warn!(
+            %error,
+            "cannot record in the data directory that the cluster lost events, so this controller \
+             forgets the loss at a restart; check the disk"
+        );
     }
     *lock(&shared.lost_events) = Some(lost);
 }

@@ -258,7 +258,12 @@ impl<M: StateMachine, RT: AsyncRuntime> Forwarder<M, RT> {
         let request = Request::Write { epoch, first: first.map(|epoch| epoch.0) };
         match self.peers.link(leader).call(request, body, limit).await {
             Ok((response, body)) => decode_response(response, body).unwrap_or_else(|error| {
-                tracing::warn!(member = leader, %error, "cannot decode the response");
+                tracing::warn!(
+                    member = leader,
+                    %error,
+                    "cannot decode the leader's response to a forwarded write, which may have \
+                     taken effect; compare the controllers' versions"
+                );
                 AttemptResult::Unknown
             }),
             Err(CallError::Unreachable(_)) => AttemptResult::NotExecuted,

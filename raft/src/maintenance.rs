@@ -85,7 +85,10 @@ pub(crate) async fn run_housekeeping<M: StateMachine, RT: AsyncRuntime>(
         if shared.snapshot_due()
             && let Ok(Err(_)) = Cfg::<RT>::timeout(TICK_INTERVAL, raft.trigger().snapshot()).await
         {
-            tracing::warn!("raft has stopped; no snapshot was taken");
+            tracing::warn!(
+                "Raft has stopped, so no snapshot was taken; unless this controller is shutting \
+                 down, see the earlier errors"
+            );
         }
     }
 }

@@ -586,7 +586,11 @@ impl<M: StateMachine, RT: AsyncRuntime> Member<M, RT> {
         if membership::can_hand_over(&self.0)
             && let Err(error) = membership::hand_over(&self.0, None, HAND_OVER_TIMEOUT).await
         {
-            tracing::warn!(%error, "leadership transfer failed");
+            tracing::warn!(
+                %error,
+                "leadership transfer failed at shutdown; writes pause until the other voters \
+                 elect a leader"
+            );
         }
         shared.stop();
         peers.close();

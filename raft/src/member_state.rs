@@ -239,11 +239,16 @@ impl<M: StateMachine, RT: AsyncRuntime> MemberState<M, RT> {
             tracing::error!(
                 entry = %id,
                 "this controller lost entries that it had acknowledged, because its data \
-                 directory is an older copy; it will not vote until it is rebuilt"
+                 directory is an older copy; it will not vote until it is rebuilt with `cvlan-api \
+                 rebuild`"
             );
             let mark = |files: &dyn Files| {
                 if let Err(error) = regressed::mark(files) {
-                    tracing::warn!(%error, "cannot record in the data directory that the log is an older copy");
+                    tracing::warn!(
+                        %error,
+                        "cannot record in the data directory that the log is an older copy; run \
+                         `cvlan-api rebuild` before you start this controller again"
+                    );
                 }
             };
             self.disk.run(Lane::Work, Box::new(mark));
@@ -257,7 +262,8 @@ impl<M: StateMachine, RT: AsyncRuntime> MemberState<M, RT> {
         let [_, set_removed_by_leader] = &self.removed;
         if set_removed_by_leader.swap(removed, Relaxed) != removed && removed {
             tracing::warn!(
-                "this controller was removed from the cluster; the leader does not know it"
+                "this controller was removed from the cluster, according to the leader; stop it, \
+                 or rejoin with `cvlanctl cluster add` and an empty --data-dir"
             );
         }
     }

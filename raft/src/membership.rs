@@ -98,7 +98,12 @@ pub(crate) fn not_allowed<M: StateMachine, RT: AsyncRuntime>(
     peer: u64,
     what: &str,
 ) {
-    tracing::warn!(member = peer, what, "rejected an unauthorised request from a cluster member");
+    tracing::warn!(
+        member = peer,
+        what,
+        "rejected an unauthorised request from a cluster member; if this repeats, check whether \
+         that controller is compromised"
+    );
     member.shared.stats.not_allowed.fetch_add(1, Relaxed);
 }
 

@@ -103,7 +103,11 @@ async fn ping<RT: AsyncRuntime>(peers: &Peers<RT>, id: u64) -> Option<Pong> {
     let differs = |skew: i64| skew.unsigned_abs() > SKEW_ALARM_MS;
     // Log once, not every second.
     if differs(skew) && !link.activity.skew_ms().is_some_and(differs) {
-        tracing::warn!(member = id, skew_ms = skew, "clock skew with another cluster member");
+        tracing::warn!(
+            member = id,
+            skew_ms = skew,
+            "clock skew with another cluster member; check NTP on both controllers"
+        );
     }
     link.activity.set_skew(skew);
     // A leader's body is a log id. Any other member's is empty, or lists the events that the

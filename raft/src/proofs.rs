@@ -148,7 +148,11 @@ async fn catch_up<M: StateMachine, RT: AsyncRuntime>(
             // Leaves stay in memory if the disk is full.
             match tree.seal(files) {
                 Err(error) if tree.leaves.len() > 8 * BLOCK => return Err(error),
-                Err(error) => tracing::warn!(%error, "cannot write a part of the Merkle tree"),
+                Err(error) => tracing::warn!(
+                    %error,
+                    "cannot write a part of the Merkle tree for audit proofs, so it stays in \
+                     memory; check the disk"
+                ),
                 Ok(()) => {}
             }
             Ok((tree, true))

@@ -33,7 +33,8 @@ pub(crate) enum ReplayError {
     Event { seq: u64, source: Unreadable },
     /// The log continues at a feature level that this version does not support.
     #[error(
-        "it raises the {FEATURE_LEVEL} to {level}, and this version knows level {known}: it has to be upgraded first"
+        "it raises the {FEATURE_LEVEL} to {level}, and this version knows level {known}: upgrade \
+         this controller first"
     )]
     Level { level: u32, known: u32 },
     /// An event's sequence number does not match its entry.
@@ -170,7 +171,11 @@ impl<M: StateMachine> Replay<M> {
             Step::DecodedEntry(read) => self.fold(read),
         };
         if let Replayed::Skipped = done {
-            tracing::warn!(entry = %id, "skipped an entry that continues a different history");
+            tracing::warn!(
+                entry = %id,
+                "skipped a log entry that was prepared for a different history; it changes \
+                 nothing, so no action is needed"
+            );
             self.position.skipped.push(id.index);
         }
         self.position.last = Some(id);

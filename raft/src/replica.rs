@@ -98,7 +98,10 @@ impl<M: StateMachine, RT: AsyncRuntime> MemberState<M, RT> {
         match (of(before), of(now)) {
             (_, true) => applied.store(false, Relaxed),
             (true, false) => {
-                tracing::warn!("this member was removed from the cluster");
+                tracing::warn!(
+                    "this member was removed from the cluster; stop it, or rejoin with `cvlanctl \
+                     cluster add` and an empty --data-dir"
+                );
                 applied.store(true, Relaxed);
             }
             (false, false) => {}
@@ -159,7 +162,11 @@ impl<M: StateMachine, RT: AsyncRuntime> MemberState<M, RT> {
     }
 
     fn skip(&self, id: LogId) {
-        tracing::warn!(entry = %id, "skipped an entry that continues a different history");
+        tracing::warn!(
+            entry = %id,
+            "skipped a log entry that was prepared for a different history; it changes nothing, \
+             so no action is needed"
+        );
         self.stats.skipped.fetch_add(1, Relaxed);
         let mut position = lock(&self.position);
         position.last = Some(id);
@@ -333,7 +340,11 @@ impl<M: StateMachine, RT: AsyncRuntime> RaftSnapshotBuilder<Cfg<RT>> for Snapsho
             SnapshotMeta { last_log_id: position.last, last_membership: position.membership };
         let written = shared.write(&head, &meta, position.skipped).await;
         if let Err(error) = &written {
-            tracing::warn!(%error, "failed to write a snapshot");
+            tracing::warn!(
+                %error,
+                "failed to write a snapshot; no data is lost, but the next start replays more of \
+                 the log; check the disk"
+            );
         }
         let on_disk = written.is_ok();
         shared.stats.snapshot_failed(written.err().map(|error| error.to_string()));
@@ -425,7 +436,11 @@ impl<M: StateMachine, RT: AsyncRuntime> RaftStateMachine<Cfg<RT>> for Replica<M,
             })
             .await;
             if let Err(error) = kept.and_then(|kept| kept) {
-                tracing::warn!(%error, "failed to write the base roots for proofs");
+                tracing::warn!(
+                    %error,
+                    "cannot store the Merkle tree hashes of the leader's snapshot, so audit \
+                     proofs on this controller start at a later snapshot; check the disk"
+                );
             }
             shared.history_from.store(head.seq.0 + 1, Relaxed);
             shared.no_older_history.store(false, Relaxed);

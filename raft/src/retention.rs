@@ -51,14 +51,21 @@ pub(crate) async fn run_retention<M: StateMachine, RT: AsyncRuntime>(
         }
         let Some(member) = member.upgrade() else { return };
         if let Err(error) = advance_retention(&member).await {
-            tracing::warn!(%error, "failed to decide the history retention point; retrying");
+            tracing::warn!(
+                %error,
+                "cannot determine which old events to trim from the log; retrying"
+            );
         }
         if let Err(error) = trim(&member.shared).await {
             tracing::warn!(%error, "failed to trim history; retrying");
         }
         match filler.fill_gaps(&member.shared).await {
             Ok(()) | Err(HistoryError::Stopped) => {}
-            Err(error) => tracing::warn!(%error, "failed to fill a gap between retained snapshots"),
+            Err(error) => tracing::warn!(
+                %error,
+                "cannot create a snapshot of a past state, so history queries may be slower; \
+                 retrying"
+            ),
         }
     }
 }

@@ -53,7 +53,10 @@ pub(crate) async fn run<M: StateMachine, RT: AsyncRuntime>(member: Weak<RunningM
             Err(MemberError::TimedOut) if stalled => {
                 tracing::warn!("{why}; asked another member to become the leader")
             }
-            Err(error) => tracing::warn!(%error, "{why}, and the leadership transfer failed"),
+            Err(error) => tracing::warn!(
+                %error,
+                "{why}, and the leadership transfer failed; retrying"
+            ),
         }
     }
 }

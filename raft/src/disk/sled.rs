@@ -480,8 +480,11 @@ fn create_dirs_durably(data: &Path, path: &Path) -> io::Result<()> {
     }
     let mark = write_through(path, IFlags::SYNC | IFlags::DIRSYNC);
     if let Err(error) = &mark {
-        tracing::warn!(%error, "log/sled: this file system does not support synchronous writes (chattr +S); write \
-             order after a power cut depends on sled alone");
+        tracing::warn!(
+            %error,
+            "log/sled: this file system does not support synchronous writes (chattr +S), so a \
+             power cut may corrupt the log; prefer a file system that does, such as ext4"
+        );
     }
     Ok(())
 }

@@ -48,7 +48,7 @@ impl Acknowledged {
                 member,
                 entry = %id,
                 "a follower lost entries that it had acknowledged; it does not count towards the \
-                 quorum until it is rebuilt"
+                 quorum until it is rebuilt with `cvlan-api rebuild`"
             );
         }
         lost

@@ -569,7 +569,12 @@ impl<RT: AsyncRuntime> Link<RT> {
                 };
                 activity.record_response(&*clock);
                 if let Err(error) = dispatch_response(&theirs, &frame) {
-                    tracing::warn!(member = to, %error, "closing the connection");
+                    tracing::warn!(
+                        member = to,
+                        %error,
+                        "closing the connection to a cluster member that sent an invalid \
+                         response; the next request reconnects"
+                    );
                     break;
                 }
             }

@@ -76,16 +76,31 @@ pub(crate) async fn serve<M: StateMachine, RT: AsyncRuntime>(
     let (peer, parts) = match handshake {
         Ok(Ok(handshake)) => handshake,
         Ok(Err(why)) => {
-            tracing::warn!(member = from, why, "rejected a connection");
+            tracing::warn!(
+                member = from,
+                why,
+                "rejected a connection from another controller during the Raft handshake; if this \
+                 repeats, check `cvlanctl cluster status`"
+            );
             return;
         }
         Err(_) => {
-            tracing::warn!(member = from, "timed out waiting for the hello on a connection");
+            tracing::warn!(
+                member = from,
+                "closing a connection from another controller, because the Raft handshake timed \
+                 out; if this repeats, check the network between them"
+            );
             return;
         }
     };
     if let Err(error) = respond(member, (peer, votes, parts), pipe).await {
-        tracing::warn!(member = peer, %error, code = error.code(), "closing the connection");
+        tracing::warn!(
+            member = peer,
+            %error,
+            code = error.code(),
+            "closing the connection from a cluster member after a protocol error; if this \
+             repeats, compare the controllers' versions"
+        );
     }
 }
 

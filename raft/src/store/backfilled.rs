@@ -61,7 +61,12 @@ pub(crate) fn open(
                 return Err(OpenError::Damaged { record: name, detail: error.to_string() });
             }
             Err(error) => {
-                tracing::error!(file = name, %error, "history before entry {expected_index} is incomplete");
+                tracing::error!(
+                    file = name,
+                    %error,
+                    "history before entry {expected_index} is incomplete, because a log file is \
+                     unreadable; this controller fetches it again from another cluster member"
+                );
                 break;
             }
         }

@@ -186,7 +186,8 @@ impl Scan<'_> {
                 at,
                 end,
                 why = fault.detail,
-                "truncating a torn write at the end of the log"
+                "truncating a torn write at the end of the log, as is normal after a crash or \
+                 power cut"
             );
         }
         for from in (at..end).step_by(READ_CHUNK_BYTES) {

@@ -255,7 +255,8 @@ fn first_usable<M: StateMachine>(
             Ok(_) => {
                 tracing::warn!(
                     file = name(seq),
-                    "skipping a snapshot that the log does not continue"
+                    "skipping a snapshot, because the log lacks the entries that follow it; \
+                     trying another snapshot, if there is one"
                 )
             }
             Err(SnapshotFileError::Newer(found)) => {

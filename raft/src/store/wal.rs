@@ -343,7 +343,11 @@ impl Wal {
     }
 
     fn fail(&self, mut batch: Batch, error: &io::Error) {
-        tracing::error!(%error, "a write failed; closing the log");
+        tracing::error!(
+            %error,
+            "a write to the log failed, so this controller accepts no more writes; check the \
+             disk, then restart it"
+        );
         let mut state = lock(&self.state);
         state.closed = Some(format!("writing the log failed: {error}"));
         batch.done.append(&mut state.filling.done);
@@ -403,7 +407,11 @@ impl Wal {
                         let full = is_out_of_space(&error);
                         // Log a full disk once.
                         if !wal.full.fetch_or(full, Relaxed) || !full {
-                            tracing::warn!(%error, "failed to create the next segment");
+                            tracing::warn!(
+                                %error,
+                                "cannot create the next log file, so writes stop once the current \
+                                 one is full; check the disk and its free space"
+                            );
                         }
                     }
                 }

@@ -160,7 +160,8 @@ pub async fn join(
             tracing::warn!(
                 member = own.member,
                 token = claims.member_id,
-                "ignoring an outdated join token"
+                "ignoring an outdated join token, because this controller has been rebuilt since; \
+                 remove --join-token"
             );
             return Ok(own);
         }
@@ -331,7 +332,13 @@ pub async fn serve(
         ),
     };
     if !response.refused.is_empty() {
-        tracing::warn!(member, %source, code = response.refused, "rejected a join request");
+        tracing::warn!(
+            member,
+            %source,
+            code = response.refused,
+            "rejected a join request from a new controller; that controller's error message gives \
+             the cause"
+        );
     }
     timeout(REQUEST_TIMEOUT, write_message(&mut stream, &response)).await??;
     stream.shutdown().await

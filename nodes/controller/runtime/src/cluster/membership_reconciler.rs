@@ -194,7 +194,8 @@ impl UnreachableAddresses {
             address,
             before,
             reason,
-            "a cluster member announces an address at which it is unreachable"
+            "a cluster member is unreachable at its new address, so Raft keeps the old one; check \
+             its --advertise-cluster and firewall"
         );
         self.addresses.insert(id, address.to_owned());
         self.last_probed = Instant::now();
@@ -237,7 +238,11 @@ pub async fn run_reconciler(reconciler: Reconciler) {
         if *now != saved && !now.is_empty() {
             saved.clone_from(now);
             if let Err(error) = keys.members_write(now) {
-                tracing::warn!(%error, "cannot save the cluster members' addresses");
+                tracing::warn!(
+                    %error,
+                    "cannot save the cluster members' addresses in keys/, so the saved ones are \
+                     outdated; check the disk"
+                );
             }
         }
         if let Some(seq) = log.status().diverged.filter(|_| !is_reported) {
@@ -273,10 +278,14 @@ pub async fn run_reconciler(reconciler: Reconciler) {
             match &result {
                 Ok(Ok(())) => tracing::info!("membership: {step:?}"),
                 Ok(Err(problem)) => {
-                    tracing::warn!(code = problem.code, detail = %problem.detail, "membership: {step:?} failed");
+                    tracing::warn!(
+                        code = problem.code,
+                        detail = %problem.detail,
+                        "the cluster membership change {step:?} failed; retrying"
+                    );
                 }
                 Err(_) => {
-                    tracing::warn!("membership: {step:?} timed out");
+                    tracing::warn!("the cluster membership change {step:?} timed out; retrying");
                     if let Step::Promote(id) = &step {
                         waiting.record(*id, &Err(promotion_timeout(*id)));
                     }

@@ -382,7 +382,13 @@ pub async fn serve(
             ),
         };
     if !response.refused.is_empty() {
-        tracing::warn!(member, %source, code = response.refused, "rejected a rebuild request");
+        tracing::warn!(
+            member,
+            %source,
+            code = response.refused,
+            "rejected a rebuild request; `cvlan-api rebuild` on that cluster member prints the \
+             cause"
+        );
     } else if !dry_run {
         tracing::warn!(member, now = response.member_id, %source, "rebuilt a cluster member");
     }

@@ -51,7 +51,10 @@ pub enum RuntimeError {
     #[error("no member sent the log within {} s", FIRST_STATE_TIMEOUT.as_secs())]
     NoState,
     /// The directory has a member's keys, but its log is missing.
-    #[error("this member's log is missing; a member that has lost its votes must not vote again")]
+    #[error(
+        "this member's log is missing, along with its record of Raft votes, so it must not vote \
+         again"
+    )]
     LogLost,
     /// It was removed from the cluster.
     #[error("this member was removed from the cluster")]

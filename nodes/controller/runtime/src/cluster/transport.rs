@@ -407,7 +407,8 @@ impl Transport<TokioRuntime> for TlsTransport {
                 member = to,
                 candidate,
                 address,
-                "reached the member at a different address than the log has"
+                "reached a cluster member at a different address than Raft has stored; if this \
+                 persists, check its --advertise-cluster"
             );
         }
         Ok(pipe(stream))

@@ -188,7 +188,8 @@ impl TreeHeadSigner {
                         Some(own) => note.merge(&own),
                         None => tracing::warn!(
                             member,
-                            "the member did not sign with its key from the log"
+                            "a voter did not sign the checkpoint with its registered key, so its \
+                             signature does not count; check that its keys/ directory is its own"
                         ),
                     }
                 }
@@ -198,7 +199,9 @@ impl TreeHeadSigner {
                         member,
                         theirs,
                         ours,
-                        "another voter's log has a different root: one of the two is wrong"
+                        "another voter's log has a different root hash, so its log or this \
+                         controller's is corrupt or altered; check both with `cvlan-api log \
+                         verify`"
                     );
                 }
                 Err(why) => {
@@ -239,7 +242,11 @@ impl TreeHeadSigner {
         };
         match spawn_blocking(write).await {
             Ok(Ok(())) => {}
-            failed => tracing::warn!(?failed, "cannot store a signed note"),
+            failed => tracing::warn!(
+                ?failed,
+                "cannot store a checkpoint's signatures, so the voters must sign it again on \
+                 request; check the disk"
+            ),
         }
     }
 }
@@ -306,7 +313,12 @@ pub async fn run_checkpoint_signing(
             // The local tree starts after that checkpoint, so wait for the next one.
             Err(problem) if problem.code == "history_gone" => signed_up_to = newest,
             Err(problem) => {
-                tracing::warn!(newest, code = problem.code, detail = %problem.detail, "cannot sign a checkpoint");
+                tracing::warn!(
+                    newest,
+                    code = problem.code,
+                    detail = %problem.detail,
+                    "cannot sign a checkpoint; retrying"
+                );
             }
         }
     }

@@ -221,7 +221,11 @@ impl VoterClient {
                     ));
                 }
             };
-            tracing::warn!(member = id, why, "request to a voter failed");
+            tracing::warn!(
+                member = id,
+                why,
+                "request to a voter failed; trying the next voter, if there is one"
+            );
         }
         Err(unreachable(&why))
     }

@@ -150,7 +150,7 @@ pub async fn serve(config: Listener, router: Router, mut draining: watch::Receiv
                 ));
             }
             Err(error) => {
-                tracing::warn!(%error, "accept failed");
+                tracing::warn!(%error, "cannot accept a client's connection; retrying");
                 tokio::time::sleep(ACCEPT_BACKOFF).await;
             }
         }

@@ -123,7 +123,8 @@ async fn admit(connection: &AgentConnection, has_map: bool) -> Result<(), Proble
     match connection.admit(PROXY_DELAY, has_map).await {
         Admission::Admit => Ok(()),
         Admission::Retry => {
-            let detail = "this node has another connection, which may be a clone's; try again";
+            let detail =
+                "this node has another connection, possibly from a cloned machine; try again";
             Err(Problem::retry_later(StatusCode::SERVICE_UNAVAILABLE, "busy", detail, 1))
         }
         Admission::Refuse => {

@@ -87,7 +87,10 @@ pub async fn upgrade(
     spawn(async move {
         let Ok(upgraded) = upgrading.await else { return };
         let Some((io, read)) = unwrap_tls(upgraded) else {
-            return tracing::error!("a sync stream is not on a TLS connection");
+            return tracing::error!(
+                "closing an agent's sync stream, because it is not on a TLS connection; report \
+                 this as a bug"
+            );
         };
         let node = view.node.id;
         let connection =

@@ -267,7 +267,8 @@ async fn gateways(
                 return json(&list);
             }
         } else if is_draining || Instant::now() >= deadline {
-            let detail = "this controller is behind the vrouter's revision; use another controller";
+            let detail = "this controller's list of gateways is older than the vrouter's; use \
+                          another controller";
             return Err(Problem::retry_later(
                 StatusCode::SERVICE_UNAVAILABLE,
                 "view_behind",

@@ -50,7 +50,8 @@ pub(super) async fn query_feature(
     let Node { id, name, .. } = &*node;
     let target = if node.owner.is_some() { id.text() } else { name.to_string() };
     let detail = format!(
-        "HTTPS needs a DNS record; an administrator runs: cvlanctl name add {name}.{} --to {target}",
+        "HTTPS needs a DNS record; ask an administrator to run: cvlanctl name add {name}.{} --to \
+         {target}",
         zone.name
     );
     Err(Problem::not_found("name_not_found", detail))

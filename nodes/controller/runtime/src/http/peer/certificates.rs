@@ -198,14 +198,21 @@ pub async fn renew(
     loop {
         let mut next = RENEW_INTERVAL;
         if let Err(problem) = follow_ca(&app).await {
-            tracing::error!(detail = %problem.detail, "the certificate authority has changed, and this member cannot adopt the new one");
+            tracing::error!(
+                detail = %problem.detail,
+                "the certificate authority has changed, and this member cannot adopt the new one; \
+                 retrying"
+            );
             next = CA_RETRY;
         }
         match renew_member_certificate(&app).await {
             Ok(Some(new)) => own.set(new),
             Ok(None) => {}
             Err(problem) => {
-                tracing::error!(detail = %problem.detail, "cannot renew the cluster member certificate");
+                tracing::error!(
+                    detail = %problem.detail,
+                    "cannot renew the cluster member certificate; retrying"
+                );
                 next = next.min(RENEW_RETRY);
             }
         }
@@ -213,7 +220,10 @@ pub async fn renew(
             match issue_server_certificate(&app, &names).await {
                 Ok(new) => server.set(new),
                 Err(problem) => {
-                    tracing::error!(detail = %problem.detail, "cannot renew the listeners' certificate");
+                    tracing::error!(
+                        detail = %problem.detail,
+                        "cannot renew this controller's HTTPS certificate; retrying"
+                    );
                     next = next.min(RENEW_RETRY);
                 }
             }
@@ -264,7 +274,7 @@ async fn follow_cluster_key(app: &Arc<App>) -> bool {
             has_key
         }
         Ok(Err(problem)) | Err(problem) => {
-            tracing::error!(detail = %problem.detail, "cannot save the new cluster key");
+            tracing::error!(detail = %problem.detail, "cannot save the new cluster key; retrying");
             false
         }
     }

@@ -110,7 +110,10 @@ pub async fn serve(server: PeerServer) {
                     open.spawn(connection(shared.clone(), tcp, address, permit));
                 }
                 Err(error) => {
-                    tracing::warn!(%error, "accept failed");
+                    tracing::warn!(
+                        %error,
+                        "cannot accept a connection on --cluster-listen; retrying"
+                    );
                     tokio::time::sleep(ACCEPT_BACKOFF).await;
                 }
             },
@@ -282,7 +285,12 @@ async fn record_new_address(log: &Log, peer: &MemberPeer, address: String) {
     match log.write(CommandEnvelope { meta, command: Command::Member(announce) }).await {
         Ok(_) => tracing::info!(member = peer.member, "recorded the member's new address"),
         Err(error) => {
-            tracing::warn!(member = peer.member, %error, "cannot record the member's new address")
+            tracing::warn!(
+                member = peer.member,
+                %error,
+                "cannot record a cluster member's new address, so the cluster keeps the old one \
+                 for now; check `cvlanctl cluster status`"
+            )
         }
     }
 }

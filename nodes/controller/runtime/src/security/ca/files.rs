@@ -169,12 +169,15 @@ fn build_chain(
     }
     if !chain.iter().copied().eq(0..chain.len()) {
         warnings.push(
-            "the certificates are out of order; they are sent in the correct order".to_owned(),
+            "the certificates are out of order in the file; the controller sorts them, so no \
+             action is needed"
+                .to_owned(),
         );
     }
     if unused > 0 {
         warnings.push(format!(
-            "{unused} certificates in the file are not part of this chain and are not sent"
+            "{unused} certificates in the file are not part of this chain and are not sent to \
+             clients; check that it is the right file"
         ));
     }
     (chain.iter().filter_map(|at| all.get(*at).cloned()).collect(), warnings)

@@ -44,7 +44,8 @@ impl CertificateFiles {
         let (file, names) = (self.certificate.display(), names(&served.now()));
         match names.is_empty() {
             true => tracing::warn!(
-                "{file}: this certificate has no DNS name, so it is never served to browsers"
+                "{file}: this certificate has no DNS name, so it is never served to browsers; use \
+                 one with a DNS name in its subjectAltName"
             ),
             false => tracing::info!("serving {file} to browsers for {}", names.join(", ")),
         }

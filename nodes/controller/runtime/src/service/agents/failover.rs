@@ -114,7 +114,14 @@ async fn move_gateway(app: &App, due: GatewayMove, addresses: Vec<IpAddr>) -> bo
         }
         Err(problem) => {
             let code = problem.code;
-            tracing::warn!(%cvlan, %from, %to, code, detail = %problem.detail, "failed to move a gateway to another vrouter");
+            tracing::warn!(
+                %cvlan,
+                %from,
+                %to,
+                code,
+                detail = %problem.detail,
+                "failed to move a gateway to another vrouter; retrying while the move is needed"
+            );
             false
         }
     }

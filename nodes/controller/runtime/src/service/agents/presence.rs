@@ -257,7 +257,12 @@ pub async fn expire(app: Arc<App>, expiry: Duration) {
             }
             tracing::info!(%member, ?silent, "marking the member's machines offline");
             if let Err(problem) = expire_sessions(&app, member).await {
-                tracing::warn!(%member, code = problem.code, "failed to mark the member's machines offline");
+                tracing::warn!(
+                    %member,
+                    code = problem.code,
+                    "cannot mark the machines of an unreachable or removed controller offline; \
+                     retrying"
+                );
             }
         }
     }

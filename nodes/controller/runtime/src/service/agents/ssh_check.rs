@@ -75,7 +75,11 @@ pub async fn decide_for_app(app: &App, login: DelegatedLogin<'_>) -> Result<(), 
         refusal: refusal.to_owned(),
     };
     if let Err(problem) = logins::ssh::store(app, &view.node, vec![attempt]).await {
-        tracing::warn!(server = %login.server, detail = %problem.detail, "cannot store an SSH login");
+        tracing::warn!(
+            server = %login.server,
+            detail = %problem.detail,
+            "cannot store an SSH login, so the list of logins may lack it; access is not affected"
+        );
     }
     result
 }

@@ -46,7 +46,7 @@ pub async fn await_majority(app: &App, position: u64) -> Result<(), Problem> {
     let mut replicated = app.observations.replicated.subscribe();
     let majority =
         replicated.wait_for(|all| is_majority(app, |id| all.get(&id) >= Some(&position)));
-    let detail = "too few voters have stored it; try again";
+    let detail = "too few voters have stored these flow or login records; try again";
     timeout(MAJORITY_TIMEOUT, majority).await.map(drop).map_err(|_| unavailable(detail.to_owned()))
 }
 

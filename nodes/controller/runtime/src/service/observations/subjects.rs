@@ -57,7 +57,7 @@ pub async fn await_current(app: &App) -> Result<(), Problem> {
     let seq = app.log.head().seq.0;
     let mut named = app.observations.named.subscribe();
     let current = timeout(NAMING_TIMEOUT, named.wait_for(|named| *named >= seq)).await.map(drop);
-    let detail = "this controller cannot store flows at present";
+    let detail = "this controller cannot store flows at present; try again";
     current.map_err(|_| unavailable(detail.to_owned()))
 }
 

@@ -211,7 +211,11 @@ pub async fn refresh(cache: &Arc<FindingsCache>, pool: &Arc<AnalysisPool>, log: 
         run.await
     };
     if let Ok(Err(error)) = tokio::time::timeout(REFRESH_WAIT, run).await {
-        tracing::warn!(%error, "the policy tests did not finish");
+        tracing::warn!(
+            %error,
+            "the policy tests did not finish, so warnings about failing tests may be outdated; \
+             run `cvlanctl policy check`"
+        );
     }
 }
 

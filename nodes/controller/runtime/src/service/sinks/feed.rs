@@ -187,7 +187,13 @@ impl<S: SinkSource> Feed<S> {
         if error.is_some() && error != self.store_error {
             // Events that the sink already has will be resent after a restart.
             let (sink, number) = (self.sink.name(), self.sink.number());
-            tracing::warn!(sink, number, error, "cannot store the sink's position");
+            tracing::warn!(
+                sink,
+                number,
+                error,
+                "cannot store the sink's position, so the sink may receive duplicates after a \
+                 restart; check the disk"
+            );
         }
         self.store_error = error;
     }

@@ -95,7 +95,8 @@ impl IncrementSource {
         let path = self.cursor.path().with_extension(LEDGER_EXTENSION);
         let failure = |error: cvlan_observations::Error| {
             io::Error::other(format!(
-                "the sink's ledger {} fails: {error}; see docs/siem.md",
+                "cannot use the sink's ledger {}, which tracks the exported flows: {error}; see \
+                 docs/siem.md",
                 path.display()
             ))
         };
@@ -119,7 +120,11 @@ pub async fn run_ledger_cleanup(app: Arc<App>) {
         tokio::time::sleep(CLEANUP_INTERVAL).await;
         let app = app.clone();
         if let Err(error) = blocking(move || delete_expired_ledgers(&app)).await {
-            tracing::warn!(error, "cannot delete the ledgers of removed sinks");
+            tracing::warn!(
+                error,
+                "cannot delete the files in which removed sinks tracked their exported flows; \
+                 retrying"
+            );
         }
     }
 }

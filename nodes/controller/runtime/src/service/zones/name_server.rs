@@ -161,7 +161,7 @@ fn bind_fault(address: SocketAddr, error: &io::Error) -> String {
         }
         io::ErrorKind::AddrInUse => "Stop the other DNS server, or set another address",
         io::ErrorKind::AddrNotAvailable => {
-            "Set an address of this host's interfaces, also behind NAT"
+            "Set an address of this host's interfaces; behind NAT, use the private address"
         }
         io::ErrorKind::PermissionDenied => {
             "Give the controller the capability CAP_NET_BIND_SERVICE"
@@ -169,7 +169,8 @@ fn bind_fault(address: SocketAddr, error: &io::Error) -> String {
         _ => "Correct the setting",
     };
     format!(
-        "--dns-listen {address}: {error}; this controller answers no certificate challenges there. {remedy}"
+        "--dns-listen {address}: {error}; this controller answers no ACME DNS challenges there. \
+         {remedy}"
     )
 }
 

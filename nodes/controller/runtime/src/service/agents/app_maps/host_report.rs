@@ -51,7 +51,13 @@ async fn write_reports(app: Arc<App>, node: NodeId) {
 
     while let Some(report) = next_report(&app, node, failed.take()) {
         if let Err(problem) = write_report(&app, node, &report).await {
-            tracing::warn!(%node, code = problem.code, detail = %problem.detail, "cannot record an app's report");
+            tracing::warn!(
+                %node,
+                code = problem.code,
+                detail = %problem.detail,
+                "cannot record an app's report, so its details and advertised routes may be \
+                 outdated; retrying if the cause is temporary"
+            );
             let is_transient = problem.retry_after.is_some() || problem.code == "offers_changed";
             failed = is_transient.then_some(report);
         }

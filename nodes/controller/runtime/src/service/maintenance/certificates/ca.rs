@@ -46,7 +46,8 @@ pub async fn retire_former(
         && let Err(problem) = revoke_tokens(app, meta, replaced_ms).await
     {
         tracing::warn!(
-            "some tokens of the former certificate authority are still listed: {}",
+            "some tokens of the former certificate authority are still listed, but no longer \
+             work; delete them. The automatic deletion failed: {}",
             problem.detail
         );
     }
@@ -158,7 +159,11 @@ pub async fn run_retirement(app: Arc<App>) {
             match app.command(Meta::default(), command).await {
                 Ok(_) => tracing::info!("retired the former certificate authority"),
                 Err(problem) => {
-                    tracing::warn!(code = problem.code, detail = %problem.detail, "failed to retire the former certificate authority");
+                    tracing::warn!(
+                        code = problem.code,
+                        detail = %problem.detail,
+                        "failed to retire the former certificate authority; retrying"
+                    );
                 }
             }
         }

@@ -83,7 +83,11 @@ async fn store(app: &App, records: &[Unstored]) -> bool {
     match &error {
         None => backlog.remove_stored(records),
         Some(_) if backlog.is_failing => {}
-        Some(error) => tracing::warn!(%error, "cannot store logins; they wait in memory"),
+        Some(error) => tracing::warn!(
+            %error,
+            "cannot store logins; they wait in memory and are lost if this controller restarts; \
+             check its disk"
+        ),
     }
     // Only a later write clears the flag, and an empty backlog causes none.
     backlog.is_failing = error.is_some() && backlog.count(None) > 0;

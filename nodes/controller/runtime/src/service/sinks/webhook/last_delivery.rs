@@ -65,7 +65,11 @@ pub(super) async fn record(app: &App, webhook: &Webhook, delivery: WebhookDelive
         delivery,
     }));
     if let Err(why) = execute_on_majority(app, &app.copies.webhook_slots.senders, request).await {
-        tracing::warn!(why, "cannot record the webhook's last delivery");
+        tracing::warn!(
+            why,
+            "cannot record the webhook's last delivery, so its status may be outdated; deliveries \
+             continue"
+        );
     }
 }
 

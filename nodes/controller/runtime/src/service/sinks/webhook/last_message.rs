@@ -35,7 +35,11 @@ pub(super) async fn send(tenant: &str, old: &WebhookSettings, new: Option<&Webho
     for delay_s in DELAYS_S {
         sleep(Duration::from_secs(delay_s)).await;
         let Err(failure) = receiver.send(&message, ATTEMPT_TIMEOUT).await.result else { return };
-        tracing::warn!(why = failure.why, "cannot send the webhook's last message");
+        tracing::warn!(
+            why = failure.why,
+            "an attempt to notify a webhook's receiver that the webhook was changed or deleted \
+             failed; the change applies regardless"
+        );
         if failure.is_refusal() {
             return;
         }

@@ -110,7 +110,12 @@ fn read_position(cursor: &SinkCursor) -> std::io::Result<Option<Position>> {
         bytes => bytes?,
     };
     let stored = serde_json::from_slice::<StoredWebhook>(&bytes).inspect_err(|error| {
-        tracing::error!(sink = cursor.sink, %error, "ignoring the webhook's corrupt position");
+        tracing::error!(
+            sink = cursor.sink,
+            %error,
+            "ignoring this controller's corrupt record of which messages a webhook has sent; the \
+             other voters' copies apply, if there are any"
+        );
     });
     Ok(stored.ok().map(|stored| stored.webhook))
 }

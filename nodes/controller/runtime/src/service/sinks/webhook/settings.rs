@@ -95,7 +95,11 @@ impl WebhookSettings {
         let Filter { types, tags, .. } = &settings.filter;
         if !tags.is_empty() && !types.is_empty() && !types.iter().any(|it| it.starts_with("node."))
         {
-            return Err("tag passes only node.* messages, but type has none of them".to_owned());
+            return Err(
+                "the option tag passes only node.* messages, but the option type selects none of \
+                 them; add a node.* type, or omit tag"
+                    .to_owned(),
+            );
         }
         Ok(settings)
     }

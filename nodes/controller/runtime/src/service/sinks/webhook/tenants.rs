@@ -154,7 +154,10 @@ async fn send_messages(app: Arc<App>, webhook: Arc<Webhook>) {
     let settings = match record.and_then(|it| open_settings(&app, &it)) {
         Ok(settings) => settings,
         Err(problem) => {
-            tracing::warn!(detail = %problem.detail, "cannot read the webhook's settings");
+            tracing::warn!(
+                detail = %problem.detail,
+                "cannot read the webhook's settings, so it sends no messages; retrying"
+            );
             return sleep(RESTART_DELAY).await;
         }
     };
@@ -162,7 +165,11 @@ async fn send_messages(app: Arc<App>, webhook: Arc<Webhook>) {
     let sink = Arc::new(Sink::new(0, Target::Webhook(Box::new(settings.clone()))));
     app.copies.tenant_sinks.lock().insert(webhook.revision, sink.clone());
     if let Some(detail) = undecided {
-        tracing::warn!(%detail, "the webhook is paused until the deletion of its API key can be read");
+        tracing::warn!(
+            %detail,
+            "a webhook is paused, because the controller cannot yet tell from the audit log \
+             whether the deletion of its API key stops it; retrying"
+        );
         return sleep(RESTART_DELAY).await;
     }
     let file = PositionFile::of_tenant_webhook(&app.site.data, webhook.created_seq);
@@ -173,7 +180,11 @@ async fn remove_orphans(app: &App) {
     let data = app.site.data.clone();
     let head = app.log.head();
     if let Err(why) = blocking(move || storage::remove_orphans(&data, &head)).await {
-        tracing::warn!(why, "cannot remove the files of deleted webhooks");
+        tracing::warn!(
+            why,
+            "cannot remove the files of deleted webhooks, which only waste space; check the data \
+             directory's disk and permissions"
+        );
     }
 }
 
