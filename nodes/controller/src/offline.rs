@@ -297,7 +297,11 @@ pub async fn log_events(options: &Options, from: u64) -> anyhow::Result<ExitCode
     };
     let report = replay(options, |_| {}, print).await?;
     if from.max(1) < report.from.0 {
-        eprintln!("cvlan-api: warning: this log's history begins with event {}", report.from);
+        eprintln!(
+            "cvlan-api: warning: this log's history begins with event {}, so earlier events are \
+             not shown",
+            report.from
+        );
     }
     Ok(ExitCode::SUCCESS)
 }

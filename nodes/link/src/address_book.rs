@@ -85,7 +85,8 @@ impl AddressBook {
             && let Err(error) = save(path, &hosts)
         {
             tracing::warn!(
-                "cannot write {}, so the next start depends on DNS: {error}",
+                "cannot write {}, so the next start depends on DNS to find the controllers: \
+                 {error}",
                 path.display()
             );
         }

@@ -363,7 +363,10 @@ async fn attempt(
     let tenant = validate_slug(&enrolment.tenant_slug).map_err(AttemptError::Permanent)?;
     let discovered = discover(controller, url, tenant).await?;
     let challenge_key = discovered.challenge_key().ok_or_else(|| {
-        AttemptError::Transient("the discovery response has no challenge key".to_owned())
+        AttemptError::Transient(
+            "the controller's discovery response has no challenge key, which enrolment needs"
+                .to_owned(),
+        )
     })?;
 
     let key = key_of(&enrolment.device_key).map_err(AttemptError::Permanent)?;

@@ -117,7 +117,8 @@ async fn run(
                 let remaining =
                     Duration::from_secs(u64::try_from(validity.end - now).unwrap_or_default());
                 tracing::warn!(
-                    "cannot renew the certificate, which is valid for another {}: {error}",
+                    "cannot renew the certificate, which is valid for another {}: {error}; \
+                     retrying",
                     plural(remaining.as_secs() as usize / 3600, "hour")
                 );
                 let retry_delay = (remaining / 24).clamp(RETRY_BOUNDS.0, RETRY_BOUNDS.1);
@@ -144,7 +145,10 @@ fn set_tls(controller: &ControllerClient, identity: &Identity, pins: &[[u8; 32]]
     let tls = identity_tls(identity, pins.to_vec()).map_err(|error| error.to_string());
     let set = tls.and_then(|tls| controller.set_tls(&tls).map_err(|error| error.to_string()));
     if let Err(error) = set {
-        tracing::error!("cannot use the new certificate: {error}");
+        tracing::error!(
+            "cannot use the new certificate, so connections to controllers still use the \
+             previous one: {error}"
+        );
     }
 }
 

@@ -18,7 +18,10 @@ pub fn is_service() -> bool {
 /// Reports that the daemon is ready. Does nothing if no service manager is waiting.
 pub fn ready() {
     if let Err(error) = notify("READY=1") {
-        tracing::warn!("cannot notify the service manager that the daemon is ready: {error}");
+        tracing::warn!(
+            "cannot notify the service manager that the daemon is ready: {error}; systemd may \
+             time out and stop the daemon"
+        );
     }
 }
 

@@ -76,7 +76,8 @@ pub async fn run_outgoing(
             out = outgoing.queue.take_bytes();
             if out.len() > ANNOUNCEMENTS_MAX {
                 return Err(io::Error::other(
-                    "the member reads too slowly, and announcements were lost",
+                    "the other controller reads too slowly, and missed announcements of the \
+                     relay's clients",
                 ));
             }
         }

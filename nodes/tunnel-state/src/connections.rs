@@ -49,7 +49,10 @@ impl ConnectionFile {
         let is_restored = has_table && problem.is_none();
         if let Some(problem) = problem {
             let path = path.display();
-            tracing::warn!("ignoring {path}: {problem}; open connections are picked up mid-stream");
+            tracing::warn!(
+                "ignoring {path}: {problem}; without this saved connection table, some open \
+                 connections may have to reconnect"
+            );
         }
         Self { path, memory, is_restored }
     }
@@ -65,7 +68,10 @@ impl ConnectionFile {
             self.memory.expect_midstream(uptime_ms());
         }
         let connections = tcp_connections().unwrap_or_else(|error| {
-            tracing::warn!("cannot list the TCP sockets: {error}; they are picked up mid-stream");
+            tracing::warn!(
+                "cannot list the TCP sockets: {error}; some open connections through the tunnel \
+                 may have to reconnect"
+            );
             Vec::new()
         });
         for open in connections.iter().filter(|open| addresses.contains(&open.local.ip())) {
@@ -84,7 +90,10 @@ impl ConnectionFile {
         if let Some(bytes) = self.memory.save_table(uptime_ms(), unix_ms())
             && let Err(error) = replace(&self.path, &bytes)
         {
-            tracing::warn!("cannot save the connection table: {error}");
+            tracing::warn!(
+                "cannot save the connection table: {error}; some open connections may have to \
+                 reconnect after the next start"
+            );
         }
     }
 

@@ -112,13 +112,13 @@ impl fmt::Display for Conflict {
                 f,
                 "{address} is the address of both a CVLAN machine and a router, name server or \
                  controller that this machine needs: the CVLAN machine is unreachable at that \
-                 address"
+                 address; change it with `cvlanctl node update NODE --address ADDRESS`"
             ),
             Conflict::Own(address) => write!(
                 f,
                 "{address} is both this machine's CVLAN address and the address of a router, \
                  name server or controller that it needs: local programs cannot use it as their \
-                 own address"
+                 own address; change it with `cvlanctl node update NODE --address ADDRESS`"
             ),
             Conflict::Network { network, own } => write!(
                 f,

@@ -268,7 +268,10 @@ impl Tunnel for WireGuard {
         }
         self.stop().await;
         if let Err(error) = release_rules(&self.device.ifname, self.device.listen_port) {
-            tracing::warn!("packets for subnets or the internet may still be rejected: {error}");
+            tracing::warn!(
+                "cannot remove the tunnel's routing rules, so packets for subnets or the \
+                 internet may still be rejected: {error}; check `ip rule`"
+            );
         }
     }
 

@@ -88,7 +88,11 @@ pub(crate) async fn run_gateway(
         _ = stopped => {}
     }
     if let Err(error) = feeder.poll_data_plane().await {
-        tracing::warn!(cvlan = %gateway.name(), "cannot store peer endpoints: {error}");
+        tracing::warn!(
+            cvlan = %gateway.name(),
+            "cannot store peer endpoints, so reconnecting to peers may take longer after the next \
+             start: {error}"
+        );
     }
     feeder.stop().await;
     backup_dns.stop().await;

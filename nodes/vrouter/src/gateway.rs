@@ -261,7 +261,7 @@ impl Gateway {
                 never = self.report_sites() => match never {},
                 never = self.report_devices() => match never {},
             };
-            tracing::error!(cvlan = %self.name(), "cannot update the gateway: {error}");
+            tracing::error!(cvlan = %self.name(), "cannot update the gateway: {error}; retrying");
             self.publish_status(GatewayStatus {
                 error: error.to_string(),
                 ..GatewayStatus::default()
@@ -444,7 +444,11 @@ impl Gateway {
             if !to.is_empty()
                 && let Err(error) = self.send_sealed_key(&to).await
             {
-                tracing::warn!(cvlan = %self.name(), "cannot share the key with the other vrouter: {error}");
+                tracing::warn!(
+                    cvlan = %self.name(),
+                    "cannot share the gateway's key with its other vrouter, which cannot take \
+                     over without it: {error}; retrying"
+                );
                 sleep(RETRY_DELAY).await;
                 continue;
             }
@@ -511,7 +515,10 @@ impl Gateway {
                     return Ok(node);
                 }
                 Err(error) => {
-                    tracing::warn!(%url, cvlan = %self.name(), "cannot register the gateway's key: {error}");
+                    tracing::warn!(
+                        %url, cvlan = %self.name(),
+                        "cannot register the gateway's key with a controller: {error}; retrying"
+                    );
                     let wait = if error.is_final() { Backoff::wait_long() } else { backoff.wait() };
                     sleep(wait).await;
                 }
@@ -525,8 +532,8 @@ impl Gateway {
         let (controller, tenant) = (&self.common.controller, self.listed.borrow().tenant.clone());
         let discovered = discover(controller, url, &tenant).await?;
         let challenge = discovered.challenge_key();
-        let challenge =
-            challenge.ok_or_else(|| malformed("the discovery response has no challenge key"))?;
+        let challenge = challenge
+            .ok_or_else(|| malformed("the controller's discovery response has no challenge key"))?;
         let shared = self.key.diffie_hellman(&PublicKey::from(challenge)).to_bytes();
         let public = PublicKey::from(&self.key).to_bytes();
         let (vrouter, cvlan) = (VRouterId(self.common.id), CvlanId(self.cvlan));

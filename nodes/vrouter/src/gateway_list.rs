@@ -234,7 +234,8 @@ async fn run<P: VRouterPlane>(
                     }
                     Err(error) => {
                         tracing::error!(
-                            "cannot apply the controller's gateway configuration: {error}"
+                            "cannot apply the controller's gateway configuration: {error}; \
+                             retrying"
                         );
                         sleep(Backoff::wait_long()).await;
                     }
@@ -247,7 +248,11 @@ async fn run<P: VRouterPlane>(
                 return Ok(detail);
             }
             Err(error) => {
-                tracing::warn!(%url, "cannot fetch the gateway list: {error}");
+                tracing::warn!(
+                    %url,
+                    "cannot fetch the gateway list: {error}; keeping the current gateways and \
+                     retrying"
+                );
                 common.status.borrow_mut().disconnected(url, error.to_string());
                 (reported_dns, url_index, wait_s) = (None, url_index.wrapping_add(1), 0);
                 sleep(backoff.wait()).await;

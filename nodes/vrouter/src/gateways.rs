@@ -65,7 +65,13 @@ impl<P: VRouterPlane> Gateways<P> {
                 Ok((Some(gateway), store)) => gateways.start(cvlan, gateway, store),
                 // A crash occurred between creating the directory and writing its first row.
                 Ok((None, _)) => {}
-                Err(error) => tracing::error!(%cvlan, "cannot start the gateway: {error}"),
+                Err(error) => {
+                    tracing::error!(
+                        %cvlan,
+                        "cannot start the gateway, because its saved state cannot be opened: \
+                         {error}"
+                    )
+                }
             }
         }
         Ok(gateways)
@@ -216,7 +222,9 @@ impl GatewayTask {
         // The directory lock is released with the last reference.
         drop((gateway, stop));
         if let Err(error) = task.await {
-            tracing::error!("a gateway task failed: {error}");
+            tracing::error!(
+                "a gateway did not stop cleanly, and may not have saved its state: {error}"
+            );
         }
     }
 }

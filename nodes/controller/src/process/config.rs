@@ -556,8 +556,10 @@ impl Options {
             warnings.extend(loaded.warnings);
             let leaf = loaded.certified.cert.first().and_then(|leaf| server_read(leaf));
             if leaf.is_some_and(|leaf| leaf.not_after_ms <= now_ms()) {
-                warnings
-                    .push(format!("{}: this certificate has expired", files.certificate.display()));
+                warnings.push(format!(
+                    "{}: this certificate has expired; renew it",
+                    files.certificate.display()
+                ));
             }
         }
         let acme_ca = self.acme.as_ref().and_then(|acme| acme.ca.as_ref());

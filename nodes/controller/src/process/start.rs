@@ -575,7 +575,11 @@ impl Announcement {
             if delay < *ANNOUNCE_BACKOFF.end() {
                 tracing::info!(code, %detail, "waiting to announce this controller's addresses");
             } else {
-                tracing::warn!(code, %detail, "cannot announce this controller's addresses");
+                tracing::warn!(
+                    code, %detail,
+                    "cannot announce this controller's addresses to the cluster, so nodes may not \
+                     find it; retrying"
+                );
             }
             tokio::time::sleep(delay).await;
             delay = (delay * 2).min(*ANNOUNCE_BACKOFF.end());

@@ -191,7 +191,8 @@ impl NetworkOptions {
             None => return Ok(()),
         };
         bail!(
-            "CVLAN {} needs another range for this, and setup does not change a range (hint: {} {flags})",
+            "CVLAN {} needs another range for these options, and setup does not change a range \
+             (hint: {} {flags})",
             network.cvlan,
             network.update_command()
         )

@@ -52,7 +52,10 @@ pub async fn report(
             Ok(false) => schedule.after_idle(),
             Err(error) => {
                 if !schedule.is_retrying() {
-                    tracing::warn!("cannot deliver flow logs, which wait in the spool: {error}");
+                    tracing::warn!(
+                        "cannot deliver flow logs, so they stay queued for the next attempt: \
+                         {error}"
+                    );
                 }
                 schedule.after_failure()
             }

@@ -120,10 +120,13 @@ pub async fn respond<F: Future<Output = Reply>>(
         match listener.accept().await {
             Ok((stream, _)) if is_authorized(&stream) => {
                 if let Err(error) = serve(stream, TOOL_TIMEOUT, &mut respond).await {
-                    tracing::warn!("local client error: {error}");
+                    tracing::warn!("cannot serve a command on the local socket: {error}");
                 }
             }
-            Ok(_) => tracing::warn!("rejected a local connection from another user"),
+            Ok(_) => tracing::warn!(
+                "rejected a local connection from another user; run the command as root or as \
+                 this daemon's user"
+            ),
             Err(error) => {
                 tracing::warn!("local socket: {error}");
                 sleep(Duration::from_millis(100)).await;

@@ -562,7 +562,10 @@ impl Store {
 impl Drop for Store {
     fn drop(&mut self) {
         if let Err(error) = self.save_unsaved() {
-            tracing::warn!("cannot store the endpoints of peers: {error}");
+            tracing::warn!(
+                "cannot store the endpoints of peers, so reconnecting to them may take longer \
+                 after the next start: {error}"
+            );
         }
     }
 }

@@ -383,7 +383,11 @@ fn parse(text: &str) -> Result<Checkpoint, SessionError> {
 fn is_valid_peer(peer: &v1::Peer) -> bool {
     let is_valid = Uuid::parse_str(&peer.node_id).is_ok() && peer.wg_public_key.len() == 32;
     if !is_valid {
-        tracing::warn!(node = %peer.node_id, "skipping an invalid peer");
+        tracing::warn!(
+            node = %peer.node_id,
+            "skipping an invalid peer from the controller: its id or WireGuard key is malformed, \
+             so it gets no tunnel"
+        );
     }
     is_valid
 }
@@ -391,7 +395,11 @@ fn is_valid_peer(peer: &v1::Peer) -> bool {
 /// An invalid upsert becomes a removal, so that the earlier version of its row does not stay.
 fn discard_invalid_names(v1::Names { upserts, removed }: &mut v1::Names) {
     for row in upserts.extract_if(.., |row| MapName::parse(row).is_none()) {
-        tracing::warn!(id = ?row.id, "skipping an invalid DNS record or domain");
+        tracing::warn!(
+            id = ?row.id,
+            "skipping an invalid DNS record or domain from the controller, so this node does not \
+             use it to resolve names"
+        );
         removed.push(row.id);
     }
     removed.retain(|id| Uuid::parse_str(id).is_ok());

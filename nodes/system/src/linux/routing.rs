@@ -162,7 +162,11 @@ impl DeviceRouting {
                 (Err(error), IpNet::V6(_)) => {
                     ipv6 = false;
                     if self.ipv6 {
-                        tracing::warn!(%address, %error, "cannot add an IPv6 address to {}", self.ifname);
+                        tracing::warn!(
+                            %address, %error,
+                            "cannot add an IPv6 address to {}, so the tunnel carries only IPv4; \
+                             check the sysctl disable_ipv6", self.ifname
+                        );
                     }
                 }
                 (Err(error), IpNet::V4(_)) => return Err(refused(address, error)),

@@ -198,7 +198,10 @@ impl Recording {
             reports: self.recorder.unsent(usize::MAX).0,
         };
         let saved = file.save(spool);
-        saved.inspect_err(|error| tracing::warn!("cannot save the flow logs: {error}")).is_ok()
+        saved.inspect_err(|error| tracing::warn!(
+            "cannot save the flow logs: {error}; unsent records are lost if this process stops \
+             before a save succeeds"
+        )).is_ok()
     }
 }
 

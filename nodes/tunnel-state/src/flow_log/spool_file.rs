@@ -89,14 +89,17 @@ impl SpoolFile {
         if let Err(error) =
             fs::rename(&self.open, &self.closed).and_then(|()| dir_sync(&self.closed))
         {
-            tracing::warn!("cannot save {}: {error}", self.closed.display());
+            tracing::warn!(
+                "cannot save {}: {error}; the next start may report a gap in the flow logs",
+                self.closed.display()
+            );
         }
     }
 
     pub fn remove(&self) {
         for path in [&self.open, &self.closed, &self.partial].into_iter().filter(|it| it.exists()) {
             if let Err(error) = fs::remove_file(path) {
-                tracing::warn!("cannot remove {}: {error}", path.display());
+                tracing::warn!("cannot remove the flow log file {}: {error}", path.display());
             }
         }
     }

@@ -33,7 +33,11 @@ impl Gateway {
                 && part.is_some_and(|part| part.report.as_ref() != Some(&report))
                 && let Err(error) = self.post("backup-dns", &report).await
             {
-                tracing::warn!(cvlan = %self.name(), "cannot report the backup DNS server: {error}");
+                tracing::warn!(
+                    cvlan = %self.name(),
+                    "cannot report the backup DNS server's status to a controller: {error}; \
+                     retrying"
+                );
                 sleep(RETRY_DELAY).await;
             }
             sleep(FAULT_POLL_INTERVAL).await;

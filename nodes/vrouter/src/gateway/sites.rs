@@ -68,7 +68,11 @@ impl Gateway {
             match self.send_sites(&connected).await {
                 Ok(confirmed) => drop(self.tunnels.reported.replace(Some(confirmed))),
                 Err(error) => {
-                    tracing::warn!(cvlan = %self.name(), "cannot report site status: {error}")
+                    tracing::warn!(
+                        cvlan = %self.name(),
+                        "cannot report site status to a controller, so `cvlanctl site list` may \
+                         be outdated: {error}"
+                    )
                 }
             }
             sleep(REPORT_INTERVAL).await;

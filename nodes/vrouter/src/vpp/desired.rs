@@ -60,7 +60,9 @@ impl DesiredState {
             if is_compact(&rules) && !is_compact(&gateway.rules) {
                 tracing::warn!(
                     port = gateway.listen_port,
-                    "the access rules need compact ACLs; ping may fail between large groups"
+                    "the access rules are so large that VPP gets them in a compact form, in \
+                     which ping may fail between large groups; simplify them, or use a vrouter \
+                     without --vpp"
                 );
             }
             gateway.rules = if fits { rules } else { Err(RulesError::NoCapacity) };

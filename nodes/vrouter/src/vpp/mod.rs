@@ -293,13 +293,19 @@ impl VppGateway {
     async fn check_names(&mut self) {
         let is_serving = match self.names.check_connection(&self.vpp).await {
             Ok(is_serving) => is_serving,
-            Err(error) => return tracing::warn!("DNS for devices: {error}"),
+            Err(error) => {
+                return tracing::warn!(
+                    "cannot check the DNS service in VPP, so devices may be unable to resolve names: \
+                 {error}"
+                );
+            }
         };
         self.vpp.serves_dns.send_if_modified(|current| {
             let was = std::mem::replace(current, is_serving);
             if was && !is_serving {
                 tracing::warn!(
-                    "devices cannot resolve names: VPP's uplink does not respond to vrouterd"
+                    "devices cannot resolve names: VPP's uplink does not respond to vrouterd; \
+                     check that interface with `vppctl show interface`"
                 );
             }
             was != is_serving

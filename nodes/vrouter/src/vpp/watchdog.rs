@@ -45,7 +45,10 @@ impl Watchdog {
         loop {
             let started = Instant::now();
             if let Err(error) = self.send(&shared()).await {
-                tracing::warn!("the watchdog of VPP is not running: {error}");
+                tracing::warn!(
+                    "the watchdog process, which removes gateways from VPP if vrouterd fails, is \
+                     not running: {error}; restarting it"
+                );
                 self.child = None;
             }
             sleep(HEARTBEAT_INTERVAL).await;
@@ -102,7 +105,11 @@ pub async fn watch(socket: &Path) -> io::Result<()> {
 
         match withdraw(socket, &shared).await {
             Ok(()) => shared.clear(),
-            Err(error) => tracing::error!("cannot withdraw the gateways from VPP: {error}"),
+            Err(error) => tracing::error!(
+                "vrouterd has stopped or hangs, and its watchdog cannot withdraw the gateways \
+                 from VPP: {error}; two vrouters may forward for one gateway, so restart \
+                 vrouterd"
+            ),
         }
         if has_ended {
             return Ok(());
@@ -122,7 +129,8 @@ async fn withdraw(socket: &Path, shared: &BTreeSet<Number>) -> Result<(), Driver
     if !found.is_empty() {
         tracing::warn!(
             gateways = found.len(),
-            "vrouterd has failed; withdrew its gateways from VPP"
+            "vrouterd has failed; withdrew its gateways from VPP, so that their standby vrouters \
+             can take over"
         );
     }
     Ok(())

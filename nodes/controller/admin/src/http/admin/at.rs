@@ -41,7 +41,8 @@ pub(super) fn check_single_moment(query: &str) -> Result<(), Problem> {
     if params.filter(|(name, _)| name == AT.name || name == CONSISTENCY.name).count() == 1 {
         return Ok(());
     }
-    let detail = "at selects one past moment; send it once, and without consistency";
+    let detail = "the parameter `at` selects one past moment; send it once, and without \
+         `consistency`";
     Err(Problem::invalid("query_invalid", detail))
 }
 
@@ -52,7 +53,8 @@ pub(super) fn permit_past(session: &Session) -> Result<(), Problem> {
         return Ok(());
     }
     let detail = format!(
-        "the role {} may not read the past; that needs the role auditor, tenantadmin or superadmin, and a key with scopes needs network",
+        "the role {} may not read the past; that needs the role auditor, tenantadmin or \
+         superadmin, and an API key with scopes needs the scope `network`",
         role.as_str()
     );
     Err(Problem::new(StatusCode::FORBIDDEN, "forbidden", detail))
@@ -109,7 +111,8 @@ fn split_moment(text: &str, now_ms: u64) -> Result<(&str, Option<u64>), Problem>
         (Ok(Event(_)), Ok(Time(time_ms))) => Ok((event, Some(time_ms))),
         _ => Err(Problem::invalid(
             "moment_invalid",
-            "at with an @ takes an event number and a time, such as 4711@2026-01-31T09:15:00Z",
+            "the parameter `at` with an @ takes an event number and a time, such as \
+             4711@2026-01-31T09:15:00Z",
         )),
     }
 }

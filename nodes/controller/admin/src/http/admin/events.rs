@@ -91,7 +91,8 @@ pub async fn list(Call { cx, .. }: Call<op::EventList>) -> Result<Response, Prob
     if let Some(last) = cx.past_seq() {
         if follow {
             return Err(at_unsupported(
-                "a stream of events cannot end at a past moment; omit at or follow",
+                "a stream of events cannot end at a past moment; omit the parameter `at` or \
+                 `follow`",
             ));
         }
         query.to = query.to.min(last);
@@ -187,7 +188,7 @@ fn stream_events(
     if query.id.is_some() || !query.noun.is_empty() {
         return Err(Problem::invalid(
             "query_invalid",
-            "noun and id cannot be combined with follow",
+            "the parameters `noun` and `id` cannot be combined with `follow`",
         ));
     }
     let permit = cx.app.quotas.followers.try_acquire(caller.session.tenant()).ok_or_else(|| {
@@ -268,7 +269,8 @@ impl Follower {
                     Err(problem) => {
                         return tracing::warn!(
                             code = problem.code,
-                            "closed an event stream after an error"
+                            "closed an event stream after an error; its client must reconnect to \
+                             receive further events"
                         );
                     }
                 }

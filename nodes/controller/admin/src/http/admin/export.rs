@@ -283,7 +283,11 @@ impl Writer {
             }
         }
         if self.tree.root() != self.root {
-            return Err("the events do not hash to the signed root".to_owned());
+            return Err(
+                "the events do not hash to the signed root, so this controller's log may be \
+                 corrupt; run `cvlanctl log verify`"
+                    .to_owned(),
+            );
         }
         exporter.end(&mut records);
         self.send(Vec::new(), &mut records).await?;

@@ -299,17 +299,22 @@ impl RoutedRequest<'_> {
     ) -> Result<Granted, Problem> {
         if !self.route.reads() {
             return Err(at_unsupported(
-                "at applies only to GET, because the past cannot be changed; to restore earlier settings, use revert",
+                "the parameter `at` applies only to GET, because the past cannot be changed; to \
+                 restore earlier settings, use revert",
             ));
         }
         if self.route.access == Access::Public {
-            return Err(at_unsupported("a public route does not show past moments; omit at"));
+            return Err(at_unsupported(
+                "a public route does not show past moments; omit the parameter `at`",
+            ));
         }
         let credential = auth_result?;
         let (Some(Timeline::Past), Access::Requires(permission, scope)) =
             (self.route.timeline, self.route.access)
         else {
-            return Err(at_unsupported("this route does not show past moments; omit at"));
+            return Err(at_unsupported(
+                "this route does not show past moments; omit the parameter `at`",
+            ));
         };
         at::check_single_moment(self.query())?;
         let app = self.app;

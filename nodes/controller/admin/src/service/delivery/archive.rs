@@ -82,7 +82,8 @@ async fn archive_once(app: &App, dir: &Path) -> Result<(), String> {
         tracing::error!(
             from = from.0,
             to = first_available.0 - 1,
-            "these events no longer exist on any cluster member and were not archived"
+            "the archive has a gap: the events in this range no longer exist on any cluster \
+             member and were not archived; keep any older backup that has them"
         );
         from = first_available;
     }
@@ -135,7 +136,7 @@ async fn write(app: &App, dir: &Path, from: Seq, to: Seq) -> Result<(), String> 
         .await
         .map_err(|problem| problem.detail.into_owned())?;
     if !signed.valid {
-        return Err("too few voters were reachable to sign it".to_owned());
+        return Err("too few voters were reachable to sign the archive file".to_owned());
     }
     let hidden =
         app.log.subtree_roots(Seq(from.0 - 1), Vec::new()).await.map_err(|e| e.to_string())?;

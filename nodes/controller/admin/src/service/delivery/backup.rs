@@ -280,7 +280,7 @@ async fn backup_once(app: &Arc<App>, schedule: &Schedule) -> Result<(PathBuf, u6
     let problem_detail = |problem: Problem| problem.detail.into_owned();
     let mut backup = Backup::begin(app.clone(), 1, None).await.map_err(problem_detail)?;
     if !backup.signed {
-        return Err("too few voters were reachable to sign it".to_owned());
+        return Err("too few voters were reachable to sign the backup".to_owned());
     }
     let (dir, retain, name_tag) = (schedule.dir.clone(), schedule.retain, name_tag(app));
     // Names sort chronologically, unless the log's time was repaired.
@@ -310,7 +310,11 @@ async fn backup_once(app: &Arc<App>, schedule: &Schedule) -> Result<(PathBuf, u6
             std::fs::rename(&from, &to)?;
             File::open(&dir)?.sync_all()?;
             if let Err(error) = prune_backups(&dir, &name_tag, retain, &to) {
-                tracing::warn!(%error, "failed to remove old backups");
+                tracing::warn!(
+                    %error,
+                    "failed to remove old backups; the new backup is complete, and the next one \
+                     retries the removal"
+                );
             }
             Ok(())
         })

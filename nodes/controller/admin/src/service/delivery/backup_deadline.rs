@@ -52,7 +52,11 @@ pub async fn record_download(app: &App) {
     extend(app, time_ms + DOWNLOAD_VALIDITY_MS);
     let path = app.site.data.join(DOWNLOAD_FILE);
     if let Err(why) = blocking(move || fs::write(path, time_ms.to_string())).await {
-        tracing::warn!(why, "failed to store the time of a backup");
+        tracing::warn!(
+            why,
+            "failed to store the time of a backup; the backup is complete, but after a restart \
+             this controller may warn that there is no recent one"
+        );
     }
 }
 

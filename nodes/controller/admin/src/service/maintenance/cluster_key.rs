@@ -43,7 +43,11 @@ pub async fn replace(Call { cx, .. }: Call<op::ClusterKeyRotate>) -> Reply {
     let response = app.write(cx.caller()?, Command::System(command)).await?;
     // Another cluster member may have become a voter meanwhile.
     if let Err(problem) = distribute_key(app, &new).await {
-        tracing::warn!(detail = %problem.detail, "the cluster key was replaced");
+        tracing::warn!(
+            detail = %problem.detail,
+            "the cluster key was replaced, but sending it to the voters again failed; check them \
+             with `cvlanctl cluster status`"
+        );
     }
     Ok(app.written(&response, ()))
 }

@@ -36,7 +36,11 @@ pub async fn list(Call { cx, .. }: Call<op::LoginList>) -> Reply<LoginRecordList
     });
     let mut warnings = cx.app.logins.lock().warnings(tenant);
     if !replication::is_current(&cx.app) {
-        warnings.push("This controller has not caught up with the other voters, so their logins may be missing.".to_owned());
+        warnings.push(
+            "This controller has not caught up with the other voters, so logins that they \
+             recorded may be missing. Try again later."
+                .to_owned(),
+        );
     }
 
     if let Ok(store) = cx.app.observations.store()

@@ -36,7 +36,8 @@ fn source_warning(view: &View, source: &Node) -> Option<String> {
         }
         Some(Err(UnusableName::Unconfirmed)) => (
             "its owner may have chosen the user name at the identity provider",
-            "provision the user with the subject as the ID, or run `cvlanctl user link --subject`",
+            "provision the user with the OIDC subject as the ID, or run `cvlanctl user link \
+             --subject`",
         ),
         Some(Err(UnusableName::Mismatched)) => {
             ("its owner's user name differs from the name in the directory", NAME_ACCOUNT)

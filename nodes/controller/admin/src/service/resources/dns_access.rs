@@ -37,7 +37,8 @@ pub async fn add_warnings(
         for (cvlan, server) in servers_of(domain) {
             let unchecked = || {
                 Some(format!(
-                    "the access rules for {server} were not checked; run `cvlanctl domain get`"
+                    "the access rules for {server} were not checked, and may block DNS queries \
+                     to it; check them with `cvlanctl domain get`"
                 ))
             };
             domain.warnings.extend(found.get(&(cvlan, server)).cloned().unwrap_or_else(unchecked));

@@ -97,7 +97,10 @@ pub async fn run_rollouts(app: Arc<App>) {
             let meta = Meta { reason: format!("rollout {id}"), ..Meta::default() };
             let advance = Command::Rollout(RolloutCommand::Advance { tenant, leading_ms });
             if let Err(Problem { code, detail, .. }) = app.command(meta, advance).await {
-                tracing::warn!(%tenant, rollout = %id, code, %detail, "the rollout did not advance");
+                tracing::warn!(
+                    %tenant, rollout = %id, code, %detail,
+                    "the rollout did not advance to its next step; retrying"
+                );
             }
         }
     }

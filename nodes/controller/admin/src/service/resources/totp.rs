@@ -108,7 +108,11 @@ async fn consume_code(
         Ok(Ok(())) => Ok(()),
         Ok(Err(problem)) if problem.status.is_client_error() => Err(problem),
         Ok(Err(_)) | Err(_) => {
-            tracing::warn!(user = %user.name, "accepted a TOTP code that the log has not recorded");
+            tracing::warn!(
+                user = %user.name,
+                "accepted a TOTP code but could not record its use, so another controller may \
+                 accept it again; check the quorum with `cvlanctl cluster status`"
+            );
             Ok(())
         }
     }

@@ -208,7 +208,7 @@ fn check_request(request: &v1::WebhookRequest) -> Result<(), Rejection> {
 
     let Some(secret) = &request.secret else { return Ok(()) };
     let checked = if request.rotate_secret() {
-        Err("rotateSecret generates another one; omit one of the two fields".to_owned())
+        Err("rotateSecret generates a new secret; omit either secret or rotateSecret".to_owned())
     } else if secret.len() > SECRET_BYTES_MAX {
         Err(format!("it exceeds {SECRET_BYTES_MAX} bytes"))
     } else {

@@ -340,7 +340,10 @@ pub async fn write(call: RawCall) -> Result<Response, Problem> {
         provisioning::write(&call.cx.app, call.cx.caller()?, provider, action.clone()).await?;
     // An error would tell the directory that a creation or a deactivation has failed.
     if let Err(problem) = Box::pin(write_display_name(&call, provider, &action)).await {
-        tracing::warn!(code = problem.code, "cannot store a display name from SCIM");
+        tracing::warn!(
+            code = problem.code,
+            "cannot store a display name from SCIM; the rest of the request was applied"
+        );
     }
     let head = call.cx.app.log.head();
     let view = View::new(&call, &head.state)?;

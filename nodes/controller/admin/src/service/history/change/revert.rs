@@ -102,8 +102,8 @@ fn check_request(request: &v1::RevertRequest) -> Result<(), &'static str> {
     } else if kind.is_empty() && !name.is_empty() {
         Err("`name` needs `kind`, such as node or group")
     } else if is_age && !planned_at.is_empty() {
-        Err("a relative time such as 2h means a later moment than when the plan was made; set \
-             `to` to the plan's `to.seq`")
+        Err("a relative time such as 2h has moved on since the plan was made; set `to` to the \
+             plan's `to.seq`")
     } else {
         Ok(())
     }

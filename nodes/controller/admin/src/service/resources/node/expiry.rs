@@ -53,7 +53,8 @@ pub async fn run_expiry(app: Arc<App>) {
         match expire_keys(&app).await {
             Ok(false) => continue,
             Ok(true) => tracing::warn!(
-                "an identity provider is unreachable, so the expiry of its users' keys is postponed"
+                "an identity provider is unreachable, so the expiry of its users' keys is \
+                 postponed; retrying"
             ),
             Err(problem) => {
                 tracing::info!(code = problem.code, detail = %problem.detail, "failed to record expired keys")

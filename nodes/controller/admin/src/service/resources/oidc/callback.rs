@@ -80,7 +80,9 @@ impl Callback {
         if redirect_uri.strip_prefix(&provider.web_url) != Some(path)
             || query.get("iss").map_or(sends_iss, |iss| iss != provider.issuer)
         {
-            let detail = "the response is not from the identity provider at which this login began";
+            let detail = "the response is not from the identity provider at which this login \
+                 began; log in again, or ask your administrator to check the \
+                 provider's issuer and redirect URI";
             return Err(Problem::invalid("issuer_mismatch", detail));
         }
         if let Some(error) = query.get("error") {

@@ -39,7 +39,8 @@ pub(super) async fn record(
     {
         tracing::warn!(
             user = &*user.name,
-            "cannot disable a user whose login was refused: {}",
+            "cannot disable a user whose login was refused: {}; disable the user with `cvlanctl \
+             user disable`",
             problem.detail
         );
     }

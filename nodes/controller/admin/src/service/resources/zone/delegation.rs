@@ -84,7 +84,7 @@ pub(super) async fn check(state: &State, zone: &Zone, resolver: &Resolver) -> Zo
     if let Err(conflict) = check_no_controller(state, &zone.name) {
         let finding = Finding::failed(
             conflict.detail,
-            "rename that controller or move the zone; until then every challenge is refused",
+            "rename that controller or move the zone; until then every ACME challenge is refused",
         );
         steps.push(finding.into_step("controllers", "this cluster".to_owned()));
     }
