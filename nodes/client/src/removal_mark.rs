@@ -16,7 +16,11 @@ fn path() -> PathBuf {
 
 pub(crate) fn set() {
     if let Err(error) = state_file::write(&path(), "") {
-        tracing::warn!("cannot write {}: {error}", path().display());
+        tracing::warn!(
+            "cannot write {}: {error}; cvland may restore the removed node's tunnel at its next \
+             start",
+            path().display()
+        );
     }
 }
 

@@ -175,7 +175,10 @@ impl CvlandClient<'_> {
         self.call(Request::Configure(Box::new(config))).await.map_err(to_feed_error)?;
         self.applied_checkpoint = Some(checkpoint);
         if let Err(error) = removal_mark::clear() {
-            tracing::warn!("cvland will discard its saved tunnel at its next start: {error}");
+            tracing::warn!(
+                "cannot delete the file `removed` in the state directory, so cvland will discard \
+                 its saved tunnel at its next start: {error}; delete that file"
+            );
         }
         Ok(())
     }

@@ -134,7 +134,9 @@ impl LastDelivery {
         let delivery = flows::deliver(&spool, &self.controller, || self.urls.clone());
         if let Err(error) = timeout(limit, delivery).await.unwrap_or(Err(ControllerError::Timeout))
         {
-            tracing::warn!("cannot send the remaining flow logs to a controller: {error}");
+            tracing::warn!(
+                "cannot send the remaining flow logs to a controller: {error}; they may be lost"
+            );
         }
     }
 }

@@ -122,7 +122,10 @@ async fn remove_failed_service() -> anyhow::Result<bool> {
         let info = CvlandInfo { listen_port, ifname, ..CvlandInfo::default() };
         HostsUpdater::new(&HostsFile::System, &info).remove();
     } else if let Err(error) = remove_names(Path::new(SERVICE_STATE_DIR)) {
-        tracing::warn!("cannot remove names from /etc/hosts: {error}");
+        tracing::warn!(
+            "cannot remove names from /etc/hosts: {error}; delete the CVLAN's lines there by \
+             hand"
+        );
     }
     remove_service_tunnel().await
 }

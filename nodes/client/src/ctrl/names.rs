@@ -312,7 +312,10 @@ fn table(block: &HostsBlock) -> NameBlock {
 fn remove(block: &HostsBlock) -> bool {
     let removed = table(block).remove();
     if let Err(error) = &removed {
-        tracing::warn!("cannot remove names from {}: {error}", block.path.display());
+        tracing::warn!(
+            "cannot remove names from {}: {error}; delete the CVLAN's lines there by hand",
+            block.path.display()
+        );
     }
     removed.is_ok()
 }

@@ -70,7 +70,9 @@ async fn report_with_retry(shared: &Shared, controller: &ControllerClient, offer
             }
             Err(error) if error.code() == "offers_changed" => {}
             Err(error) => {
-                let detail = format!("cannot report this machine's advertised routes: {error}");
+                let detail = format!(
+                    "cannot report this machine's advertised routes: {error}; cvlan-ctrl retries"
+                );
                 tracing::warn!("{detail}");
                 let code = "offers_refused".to_owned();
                 shared.offers_warning.replace(Some(Warning { code, detail, ..Warning::default() }));

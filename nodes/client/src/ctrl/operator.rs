@@ -39,8 +39,8 @@ pub(super) async fn serve<F: Future<Output = Reply>>(
         Ok(listener) => listener,
         Err(error) => {
             tracing::warn!(
-                "cannot open the socket for the user of `cvlancli set --operator`, so \
-                only root can change this machine: {error}"
+                "cannot open the socket for the user of `cvlancli set --operator`, so only root \
+                 can change this machine: {error}; use sudo, or restart cvlan-ctrl"
             );
             return std::future::pending().await;
         }
@@ -65,7 +65,10 @@ pub(super) async fn serve<F: Future<Output = Reply>>(
         if is_operator(shared, &client).await
             && let Err(error) = local::serve(client, IDLE_TIMEOUT, &respond_if_permitted).await
         {
-            tracing::warn!("the operator's connection: {error}");
+            tracing::warn!(
+                "a connection from the user of `cvlancli set --operator` failed: {error}; that \
+                 user may need to repeat the command"
+            );
         }
     }
 }

@@ -42,7 +42,10 @@ pub(super) async fn serve(ctrl_socket: &Path) -> Infallible {
     let listener = match listen_public(&socket_path(ctrl_socket)) {
         Ok(listener) => listener,
         Err(error) => {
-            tracing::warn!("other users cannot read the status: {error}");
+            tracing::warn!(
+                "cannot open the status socket, so other users cannot read the status: {error}; \
+                 use sudo, or restart cvlan-ctrl"
+            );
             return std::future::pending().await;
         }
     };

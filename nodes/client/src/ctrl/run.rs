@@ -523,7 +523,10 @@ async fn take_tunnel_down(socket: &Path) {
     }
     let down = async { Client::connect(socket).await?.call(Request::Down(())).await };
     if let Err(error) = timeout(DOWN_TIMEOUT, down).await.unwrap_or(Err(LocalError::Timeout)) {
-        tracing::warn!("cannot ask cvland to bring the tunnel down: {error}");
+        tracing::warn!(
+            "cannot ask cvland to bring the tunnel down: {error}; the tunnel may stay up until \
+             you stop cvland"
+        );
     }
 }
 
@@ -589,8 +592,12 @@ fn host(settings: &Settings) -> Host {
 /// Collects the endpoints, configured ones first: interfaces show neither forwarded ports nor a
 /// cloud's public address.
 fn read_endpoints(settings: &Settings, cvland: &CvlandInfo) -> Vec<String> {
-    let interfaces = Interfaces::read()
-        .inspect_err(|error| tracing::warn!("cannot read the interfaces: {error}"));
+    let interfaces = Interfaces::read().inspect_err(|error| {
+        tracing::warn!(
+            "cannot read the interfaces: {error}; peers do not learn this machine's local \
+             addresses, and may use a relay"
+        )
+    });
     let found = interfaces.unwrap_or_default().endpoints(&cvland.ifname, cvland.listen_port);
     let found = found.iter().filter(|endpoint| !settings.endpoints.contains(endpoint));
     settings.endpoints.iter().chain(found).take(ENDPOINTS_MAX).map(ToString::to_string).collect()

@@ -47,7 +47,8 @@ impl SshControl {
             Ok(listener) => listener,
             Err(error) => {
                 tracing::warn!(
-                    "cannot open the SSH control socket, so SSH rules with --check allow no login: {error}"
+                    "cannot open the SSH control socket, so SSH rules with --check allow no \
+                     login: {error}; fix that, then restart cvlan-ctrl"
                 );
                 return std::future::pending().await;
             }
@@ -61,7 +62,12 @@ impl SshControl {
         match serde_json::from_str(&json) {
             Ok(ControlRequest::Check(source)) => {
                 let check = self.check(source).await;
-                let check = check.inspect_err(|error| tracing::warn!("SSH check: {error:#}"));
+                let check = check.inspect_err(|error| {
+                    tracing::warn!(
+                        "cannot ask a controller whether an SSH user has logged in recently, so \
+                     rules with --check refuse this login: {error:#}; see `cvlancli status`"
+                    )
+                });
                 Reply::json_response(&check.ok())
             }
             Ok(ControlRequest::Deliver) => {
@@ -91,7 +97,10 @@ impl SshControl {
                 Ok(true) => sleep(REPORT_INTERVAL).await,
                 Ok(false) => self.spooled.notified().await,
                 Err(error) => {
-                    tracing::warn!("cannot report SSH logins yet: {error:#}");
+                    tracing::warn!(
+                        "cannot report SSH logins yet: {error:#}; cvlan-ctrl keeps the records \
+                         and retries"
+                    );
                     sleep(RETRY_INTERVAL).await;
                 }
             }
@@ -110,7 +119,11 @@ impl SshControl {
         {
             // An invalid batch must not block the later ones.
             Err(error @ ControllerError::Problem { status: 400 | 422, .. }) => {
-                tracing::warn!("discarded {} SSH login records: {error}", batch.attempts.len());
+                tracing::warn!(
+                    "discarded {} SSH login records, because the controller rejected them as \
+                     invalid: {error}",
+                    batch.attempts.len()
+                );
             }
             result => result?,
         }

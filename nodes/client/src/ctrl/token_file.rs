@@ -48,7 +48,10 @@ pub(crate) fn discard(path: &Path, token: &str, is_requested: bool) {
     if is_delegated(path) {
         let request = HelperRequest::DiscardToken { token: token.to_owned() };
         if let Err(error) = request.send_blocking() {
-            tracing::warn!("cannot remove the used token from {SERVICE_FILE}: {error}");
+            tracing::warn!(
+                "cannot remove the used token from {SERVICE_FILE}: {error}; delete that file, \
+                 because the token may still be valid"
+            );
         }
         return;
     }

@@ -45,7 +45,11 @@ impl UpgradeRequest {
             && fs::read_to_string(&self.file).ok().as_ref() != Some(&text)
             && let Err(error) = fs::write(&self.file, &text)
         {
-            tracing::warn!("{}: {error}", self.file.display());
+            tracing::warn!(
+                "cannot write the upgrade request to {}, so the upgrade does not start: {error}; \
+                 make that file writable for cvlan-ctrl",
+                self.file.display()
+            );
         }
         self.desired.replace(desired);
     }

@@ -148,7 +148,10 @@ pub async fn release_other_block(state_dir: &Path, tunnel: Option<(&str, u16)>) 
     }
     let released = clean_up(&ifname, port).await;
     if let Err(error) = released.and_then(|()| Ok(fs::remove_file(state_dir.join(FILE))?)) {
-        tracing::warn!("the routes of {ifname} may still be blocked: {error:#}");
+        tracing::warn!(
+            "cannot clean up after the previous tunnel device, so the routes of {ifname} may \
+             still be blocked: {error:#}; stop cvland, then run `cvland --clean-up`"
+        );
     }
 }
 

@@ -178,7 +178,14 @@ impl<T: Tunnel> Daemon<T> {
         let loaded = config_file.load().or_else(|error| match error {
             FileError::Config { .. } => {
                 let aside = config_file.set_aside();
-                aside.map(|()| tracing::error!("{error}; moved the file aside")).map(|()| None)
+                aside
+                    .map(|()| {
+                        tracing::error!(
+                            "{error}; moved the file aside, so the \
+                     tunnel stays down until cvlan-ctrl sends the configuration again"
+                        )
+                    })
+                    .map(|()| None)
             }
             error => Err(error),
         })?;
@@ -459,7 +466,10 @@ impl<T: Tunnel> Daemon<T> {
         self.host_network = host_network;
         match cvlan_system::interfaces::host_addresses() {
             Ok(addresses) => self.access.set_host_addresses(addresses),
-            Err(error) => tracing::warn!("cannot read the addresses of the interfaces: {error}"),
+            Err(error) => tracing::warn!(
+                "cannot read the addresses of the interfaces: {error}; cvland keeps the last \
+                 known addresses"
+            ),
         }
         self.update_host_network();
     }
@@ -525,7 +535,10 @@ impl<T: Tunnel> Daemon<T> {
                     tracing::info!(checkpoint = %config.checkpoint, peers = config.peers.len(), "up");
                 }
                 Err(error) => {
-                    tracing::error!("{error}; retrying in {} s", RETRY_INTERVAL.as_secs());
+                    tracing::error!(
+                        "cannot bring the tunnel up: {error}; retrying in {} s",
+                        RETRY_INTERVAL.as_secs()
+                    );
                     self.retry_at = Some(now + RETRY_INTERVAL);
                     self.block_until_up().await;
                     return RETRY_INTERVAL;

@@ -266,8 +266,8 @@ impl<T: Tunnel> Daemon<T> {
             let detail = format!(
                 "packets for the routed subnet {subnet} go unencrypted to a local network with \
                  the same addresses; give the subnet another prefix with `cvlanctl route update \
-                 --as`, or choose a network with `cvlancli set --overlap cvlan` \
-                 or `local`"
+                 --as`, or run `cvlancli set --overlap cvlan` to use the tunnel (`--overlap \
+                 local` keeps the local network)"
             );
             let shadowed_prefix = Some(subnet.to_string());
             return Some(Warning {
@@ -284,9 +284,9 @@ impl<T: Tunnel> Daemon<T> {
         let (subnet, attachment) = overriding.find_map(|it| Some((it, attachment_of(&it)?)))?;
         let interface = &attachment.network.interface;
         let detail = format!(
-            "the network on {interface} contains the routed subnet {subnet}, whose router was not found \
-             there: packets for it use the tunnel. To reach the local hosts instead, run \
-             `cvlancli set --trust-network {interface}`"
+            "the network on {interface} contains the routed subnet {subnet}, but the subnet \
+             router was not found on {interface}, so packets for the subnet use the tunnel. To \
+             reach the local hosts instead, run `cvlancli set --trust-network {interface}`"
         );
         Some(Warning { code: "network_overridden".to_owned(), detail, ..Warning::default() })
     }

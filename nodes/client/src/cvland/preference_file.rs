@@ -69,7 +69,11 @@ impl PreferenceFile {
         };
         let saved = text.map(|text| {
             serde_json::from_str(&text).unwrap_or_else(|error| {
-                tracing::error!("{}: {error}; using the default settings", path.display());
+                tracing::error!(
+                    "cannot parse {}: {error}; using the default settings until you restore \
+                     yours with `cvlancli set`",
+                    path.display()
+                );
                 SavedPreferences::default()
             })
         });

@@ -27,7 +27,10 @@ impl<T: Tunnel> Daemon<T> {
         let error = block.err().map(|error| format!("{error:#}"));
         let error = error.or(preferences.err().map(|error| error.to_string()));
         if let Some(new) = error.as_ref().filter(|_| self.save_error.is_none()) {
-            tracing::warn!("cannot save the state: {new}");
+            tracing::warn!(
+                "cannot save the state: {new}; cvland retries, and until it succeeds a reboot \
+                 may lose the latest settings"
+            );
         }
         self.save_error = error;
     }
@@ -47,7 +50,7 @@ impl<T: Tunnel> Daemon<T> {
         if (self.unsaved.is_some() || self.config_file.has_deltas())
             && let Err(error) = self.save()
         {
-            tracing::warn!("cannot save peer endpoints: {error}");
+            tracing::warn!("cannot save peer endpoints: {error}; cvland retries");
             self.unsaved = Some(now);
         }
     }

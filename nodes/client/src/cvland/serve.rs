@@ -76,7 +76,8 @@ pub async fn serve<T: Tunnel>(
                 Ok((stream, _)) => spawn_connection(stream, &permits, &requests_tx, &counters),
                 Err(error) => {
                     // Most likely out of file descriptors, which is transient.
-                    tracing::warn!("accept: {error}");
+                    tracing::warn!("cannot accept a connection on cvland's control socket: {error}; \
+                         retrying");
                     tokio::time::sleep(Duration::from_millis(100)).await;
                 }
             },
@@ -150,8 +151,12 @@ impl ClockOffset {
 }
 
 fn refresh_host_network<T: Tunnel>(daemon: &mut Daemon<T>, ifname: &str) {
-    let read = Interfaces::read()
-        .inspect_err(|error| tracing::warn!("cannot read the interfaces: {error}"));
+    let read = Interfaces::read().inspect_err(|error| {
+        tracing::warn!(
+            "cannot read the interfaces: {error}; cvland knows no local networks until the next \
+             successful read"
+        )
+    });
     let interfaces = read.unwrap_or_default();
     daemon.set_local_networks(interfaces.local_networks(ifname), std::time::Instant::now());
     // Userspace mode shares no routes with Tailscale. After an error, the known addresses stay protected.
@@ -176,11 +181,17 @@ fn spawn_connection(
     counters: &Counters,
 ) {
     if !local::is_authorized(&stream) {
-        tracing::warn!("rejected a local connection from another user");
+        tracing::warn!(
+            "rejected a local connection from another user; only root and cvland's own user may \
+             use its control socket"
+        );
         return;
     }
     let Ok(permit) = permits.clone().try_acquire_owned() else {
-        tracing::warn!("rejected a local connection: the limit of {CONNECTIONS_MAX} is reached");
+        tracing::warn!(
+            "rejected a local connection: the limit of {CONNECTIONS_MAX} is reached; find the \
+             clients of cvland's control socket with `ss -xp`"
+        );
         return;
     };
     let (requests, counters) = (requests.clone(), counters.clone());
@@ -190,7 +201,10 @@ fn spawn_connection(
             dispatch_request(request, requests.clone(), counters.clone())
         });
         if let Err(error) = served.await {
-            tracing::warn!("local connection: {error}");
+            tracing::warn!(
+                "a connection to cvland's control socket failed: {error}; if the client was \
+                 cvlan-ctrl, it reconnects"
+            );
         }
         drop(permit);
     });

@@ -103,8 +103,10 @@ impl<T: Tunnel> Daemon<T> {
         match self.preference_file.save(&self.preferences) {
             Ok(()) => Reply::json_response(&self.preferences.values),
             Err(error) => {
-                let detail =
-                    format!("the change is in effect, but a restart would undo it: {error}");
+                let detail = format!(
+                    "the change is in effect, but cvland cannot save it yet, so a restart \
+                         would undo it: {error}"
+                );
                 Reply::error(error.code(), detail)
             }
         }

@@ -25,7 +25,10 @@ pub fn start() -> io::Result<()> {
 
 fn run() {
     if let Err(error) = start_watchdog(SYSTEMD_TIMEOUT) {
-        tracing::warn!("cannot start systemd's watchdog: {error}");
+        tracing::warn!(
+            "cannot start systemd's watchdog: {error}; systemd may not restart cvland if it \
+             hangs"
+        );
     }
     loop {
         sleep(CHECK_INTERVAL);

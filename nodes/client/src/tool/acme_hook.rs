@@ -67,7 +67,7 @@ pub async fn run(daemon: &DaemonLocation, hook: &AcmeHook) -> Result<()> {
             Err(error) => error.to_string(),
         };
         if Instant::now() >= deadline {
-            bail!("cannot publish the challenge for {}: {cause}", attempt.name);
+            bail!("cannot publish the ACME challenge for {}: {cause}", attempt.name);
         }
         attempt.earlier += 1;
         sleep(RETRY_PAUSE).await;

@@ -46,7 +46,8 @@ pub async fn run(
         Uuid::parse_str(&peer.node_id).context("the status has no valid id for that machine")?;
     if status.lock.is_some() {
         eprintln!(
-            "This machine is locked. The internet is blocked unless the lock lists 0.0.0.0/0 for {name}."
+            "This machine is locked. The internet is blocked unless the lock file lists \
+             0.0.0.0/0 for {name}."
         );
     }
     // An SSH session may not survive the selection.

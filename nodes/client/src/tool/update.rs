@@ -106,7 +106,9 @@ pub async fn run_requested(daemon: &DaemonLocation) -> Result<()> {
     fs::create_dir_all(directory).context(DIRECTORY)?;
     fs::write(&asked, &request).with_context(|| asked.display().to_string())?;
     let _ = fs::remove_file(&failed);
-    let (_, version) = request.split_once(' ').context("the request has no version")?;
+    let (_, version) = request
+        .split_once(' ')
+        .context("the upgrade request has no version; run `cvlanctl node upgrade` again")?;
     let Err(failure) = install_version(daemon, version).await else { return Ok(()) };
     // A rollback has already recorded its failure.
     if !failed.exists() {
@@ -236,7 +238,7 @@ async fn fetch_authorities(https: &HttpsClient, url: &str, tenant: &str) -> Resu
         serde_json::from_slice(&read_body(response, DISCOVERY_BYTES_MAX).await?)?;
     let pins = found.ca.map_or(vec![found.ca_fingerprint], |ca| ca.trusted);
     let pins = Vec::from_iter(pins.iter().filter_map(|pin| tls::parse_pin(pin)));
-    ensure!(!pins.is_empty(), "the discovery response names no CA");
+    ensure!(!pins.is_empty(), "the controller's discovery response names no CA");
     Ok(pins)
 }
 

@@ -58,7 +58,7 @@ impl Proxy {
                 }
                 Err(error) => {
                     // Probably out of file descriptors, which is transient.
-                    tracing::warn!("the proxy cannot accept a connection: {error}");
+                    tracing::warn!("the proxy cannot accept a connection: {error}; retrying");
                     sleep(Duration::from_millis(100)).await;
                 }
             }

@@ -93,7 +93,8 @@ impl Publisher {
                     // The peer sees its connection refused.
                     Err(error) => {
                         connection.reset();
-                        tracing::warn!(%from, "cannot connect {publish}: {error}");
+                        tracing::warn!(%from, "cannot connect {publish}: {error}; \
+                             the peer's connection is refused, so check that the service is listening");
                     }
                 }
             });

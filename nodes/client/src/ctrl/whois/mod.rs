@@ -87,7 +87,10 @@ pub(super) async fn serve(
     let listener = match listen_public(&socket_path(ctrl_socket)) {
         Ok(listener) => listener,
         Err(error) => {
-            tracing::warn!("`cvlancli whois` is unavailable: {error}");
+            tracing::warn!(
+                "cannot open the whois socket, so `cvlancli whois` is unavailable: {error}; fix \
+                 that, then restart cvlan-ctrl"
+            );
             return std::future::pending().await;
         }
     };

@@ -240,7 +240,7 @@ fn read_host(ifname: &str) -> Host {
 /// `is_partial`: the other address family is captured.
 fn failure_warning(ifname: &str, error: &str, is_partial: bool) -> Warning {
     let effect = if is_partial {
-        "queries over one address family bypass it"
+        "IPv4 or IPv6 queries bypass cvland"
     } else {
         "only the names in the hosts file resolve"
     };

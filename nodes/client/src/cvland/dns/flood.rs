@@ -98,7 +98,10 @@ pub(super) async fn isolate_floods(
         };
         match result {
             Ok(()) => tracing::info!("the flood of DNS queries has ended"),
-            Err(error) => tracing::warn!("DNS queries return to {ifname}: {error}"),
+            Err(error) => tracing::warn!(
+                "cannot keep a flood of DNS queries off {ifname} any longer, so the flood may \
+                 slow the tunnel: {error}"
+            ),
         }
     }
 }

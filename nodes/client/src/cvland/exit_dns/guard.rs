@@ -71,8 +71,8 @@ impl Guard {
         let warning = error.map(|error| Warning {
             code: "dns_exit_unguarded".to_owned(),
             detail: format!(
-                "DNS queries to link-local servers, and from sockets bound to an interface, can \
-                 bypass the exit node: {error}"
+                "cannot install nftables rules, so DNS queries to link-local servers, and from \
+                 sockets bound to an interface, can bypass the exit node: {error}"
             ),
             ..Warning::default()
         });

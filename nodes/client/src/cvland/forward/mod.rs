@@ -454,10 +454,16 @@ impl Forwarder {
                 && let Err(error) = forwarding_set(name, false)
                 && error.kind() != io::ErrorKind::NotFound
             {
-                tracing::warn!("cannot disable forwarding on {name}: {error}");
+                tracing::warn!(
+                    "cannot disable forwarding on {name}: {error}; run `sysctl -w \
+                     net.ipv4.conf.{name}.forwarding=0`"
+                );
             }
             if let Err(error) = confine_forwarding(name, false) {
-                tracing::warn!("cannot remove the routing rule for {name}: {error}");
+                tracing::warn!(
+                    "cannot remove the routing rule for {name}: {error}; it may still restrict \
+                     forwarding, so delete it with `ip rule del`"
+                );
             }
             false
         });
@@ -469,7 +475,10 @@ impl Forwarder {
             let table = self.filter.name();
             match self.filter.apply(&delete_table_script(table)).await {
                 Ok(()) => tracing::info!(%table, "removed the forwarding rules"),
-                Err(error) => tracing::warn!("cannot remove the table {table}: {error}"),
+                Err(error) => tracing::warn!(
+                    "cannot remove the nftables table {table}, so its forwarding rules still \
+                     apply: {error}; run `nft delete table inet {table}`"
+                ),
             }
         }
     }
@@ -480,7 +489,11 @@ pub(super) async fn remove_table(table: &FilterTable) {
     if table.rules().await.is_ok()
         && let Err(error) = table.apply(&delete_table_script(table.name())).await
     {
-        tracing::warn!("cannot remove the table {}: {error}", table.name());
+        tracing::warn!(
+            "cannot remove the nftables table {}, so its rules still apply: {error}; remove it \
+             with `nft delete table`",
+            table.name()
+        );
     }
 }
 

@@ -147,9 +147,9 @@ impl HostGuard {
             );
             warn(HOST_UNPROTECTED, detail);
         } else if self.reload_reported_until.is_some() {
-            let detail = "a firewall reload removed cvland's rules for a moment, in which the local \
-                network could reach this machine's CVLAN addresses; replace `flush ruleset` with a \
-                flush of the firewall's own tables";
+            let detail = "a firewall reload removed cvland's rules for a moment, so the local network \
+                 could briefly reach this machine's CVLAN addresses; replace `flush ruleset` \
+                 with a flush of the firewall's own tables";
             warn(HOST_UNPROTECTED, detail.to_owned());
         }
 

@@ -223,10 +223,20 @@ impl Dialler {
     fn new(relays: &Relays, key: StaticSecret) -> Option<Self> {
         let urls: Vec<ControllerUrl> =
             relays.urls.iter().filter_map(|url| url.parse().ok()).collect();
-        let tls = tls::client_config(relays.ca_pin, None)
-            .inspect_err(|error| tracing::error!("relay: {error}"));
-        let client = ControllerClient::quiet(&*tls.ok().filter(|_| !urls.is_empty())?)
-            .inspect_err(|error| tracing::error!("relay: {error}"));
+        let tls = tls::client_config(relays.ca_pin, None).inspect_err(|error| {
+            tracing::error!(
+                "cannot set up TLS for the relay, so peers without a direct path are \
+                 unreachable: {error}; restart cvland"
+            )
+        });
+        let client = ControllerClient::quiet(&*tls.ok().filter(|_| !urls.is_empty())?).inspect_err(
+            |error| {
+                tracing::error!(
+                    "cannot create the relay client, so peers \
+                 without a direct path are unreachable: {error}; restart cvland"
+                )
+            },
+        );
         let node = NodeId(relays.node_id);
         Some(Self {
             client: client.ok()?,
@@ -279,7 +289,10 @@ impl Dialler {
             Ok(Frame::Welcome) => Ok(()),
             Ok(_) => Err("unexpected response to the proof".to_owned()),
             // The relay gives no reason to an unauthenticated machine.
-            Err(_) => Err("it rejected this machine; its log may be lagging".to_owned()),
+            Err(_) => Err(
+                "it rejected this machine; that controller may not have replicated this node yet"
+                    .to_owned(),
+            ),
         }
     }
 }

@@ -73,7 +73,10 @@ impl Selector {
         loop {
             sleep_until(self.next_survey.min(Instant::now() + jitter(FAILBACK_INTERVAL))).await;
             if let Err(error) = self.survey_if_needed(dialler, in_use).await {
-                tracing::error!("relay: cannot measure round trips: {error:#}");
+                tracing::error!(
+                    "relay: cannot measure round trips: {error:#}; cvland retries, and may use a \
+                     slower relay until then"
+                );
                 sleep(FAILBACK_INTERVAL).await;
             }
             if dialler.links_changed.swap(false, Relaxed) {

@@ -113,7 +113,10 @@ impl<T: Tunnel> Daemon<T> {
             Ok(listener) => drop(tokio::spawn(serve_acceptors(listener, move |request| {
                 service.clone().respond(request)
             }))),
-            Err(error) => tracing::warn!("SSH by identity is unavailable: {error}"),
+            Err(error) => tracing::warn!(
+                "cannot open cvland's SSH socket, so SSH by identity is unavailable: {error}; \
+                 fix that, then restart cvland"
+            ),
         }
         let table = table(self.listen_port);
         let mut redirect = SshRedirect {

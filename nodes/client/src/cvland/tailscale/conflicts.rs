@@ -55,8 +55,9 @@ pub(super) fn warnings(networks: &Networks, firewall: &Firewall) -> Vec<Warning>
         warnings.push(warning(detail, None));
     }
     if *firewall == Firewall::PartlyOpen && networks.filtered_address().is_some() {
-        let detail = "this host's firewall accepts some of the CVLAN's IPv4 packets before Tailscale's \
-            chain, which drops the others; move those rules behind the jump to ts-input";
+        let detail = "rules in this host's firewall accept some of the CVLAN's IPv4 packets before \
+             Tailscale's chain ts-input, which drops the others; move the accepting rules behind \
+             the jump to ts-input";
         warnings.push(warning(detail.to_owned(), None));
     }
     warnings

@@ -204,7 +204,10 @@ async fn remove(table: &FilterTable, signature: &str) {
     let Ok(chain) = InputChain::read().await else { return };
     let script = removal_script(table.name(), &chain.rules_with(signature));
     if let Err(error) = table.apply(&script).await {
-        tracing::warn!("cannot remove the exemption from Tailscale's firewall: {error}");
+        tracing::warn!(
+            "cannot remove the CVLAN's exemption from Tailscale's firewall: {error}; delete the \
+             rules with the comment cvlan-tailscale-PORT from the chain ts-input"
+        );
     }
 }
 

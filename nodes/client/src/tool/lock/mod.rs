@@ -232,7 +232,10 @@ async fn set_peer(
     let map = read_map(daemon).unwrap_or_default();
     let ends_connection = preview::warn(&status, &map.read(), Some(&before), &after);
     if line.is_none() && is_admitted(&map.read(), &after, name) {
-        eprintln!("warning: another line of {FILE} still admits {name}.");
+        eprintln!(
+            "warning: another line of {FILE} still admits {name}. To block that peer, remove \
+             that line too."
+        );
     }
     // A replaced line that cuts its peer off probably has a typo.
     let [was_admitted, stays] = [&before, &after].map(|it| is_admitted(&map.read(), it, name));

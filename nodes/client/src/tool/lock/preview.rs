@@ -23,7 +23,8 @@ pub(super) fn warn(
     let lost = BTreeSet::from_iter(map.peers().filter(is_lost).map(|it| it.name.as_str()));
     if status.exit.as_deref().is_some_and(|it| lost.contains(it)) {
         eprintln!(
-            "warning: this blocks the internet, because the lock file would not admit your exit node."
+            "warning: this blocks the internet, because the lock file would not admit your exit \
+             node. To use the local connection, run `cvlancli exit off`."
         );
     }
     print_list(

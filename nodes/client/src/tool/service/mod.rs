@@ -49,7 +49,10 @@ pub async fn run(step: ServiceStep) -> Result<()> {
             Ok(())
         }
         ServiceStep::SshPam { step } => {
-            ensure!(pam::run_hook(step).await?, "the acceptor has refused this step");
+            ensure!(
+                pam::run_hook(step).await?,
+                "SSH by identity has refused this PAM step; see `journalctl -u 'cvlan-ssh@*'`"
+            );
             Ok(())
         }
         // systemd sets this variable after the daemon has exited. An orderly stop releases the host.

@@ -230,7 +230,12 @@ fn set_root_drop_in(unit: &str, text: Option<String>) -> Result<bool> {
 /// The daemons start without it.
 fn set_persistent_drop_in(unit: &str, name: &str, text: Option<String>) -> bool {
     set_drop_in(PERSISTENT_UNITS, unit, name, text)
-        .inspect_err(|error| tracing::warn!("cannot update a drop-in: {error:#}"))
+        .inspect_err(|error| {
+            tracing::warn!(
+                "cannot update a systemd drop-in of {unit}: {error:#}; the service starts without \
+             that change"
+            )
+        })
         .unwrap_or_default()
 }
 

@@ -54,7 +54,10 @@ pub async fn serve(agent: AgentPaths) -> Result<()> {
     let is_served = match connection.await {
         Ok(connection) => connection.run().await,
         Err(error) => {
-            tracing::warn!("{address} gets no login by identity: {error:#}");
+            tracing::warn!(
+                "{address} gets no login by identity: {error:#}; the ordinary sshd handles this \
+                 connection"
+            );
             run_ordinary_sshd(HOST_CONFIG).await?;
             Settings::read().await.is_ok()
         }

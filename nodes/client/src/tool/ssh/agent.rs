@@ -63,7 +63,10 @@ impl AgentPaths {
     /// Spools the attempt. The returned task notifies `cvlan-ctrl`, which also reads the spool when it starts.
     pub(super) fn report(&self, server: Uuid, attempt: &v1::SshAttempt) -> JoinHandle<Result<()>> {
         if let Err(error) = (Spool { state_dir: &self.state_dir, server }).add(attempt) {
-            tracing::warn!("the controllers get no record of this attempt: {error}");
+            tracing::warn!(
+                "cannot save an SSH login attempt, so the controllers get no record of this \
+                 attempt: {error}"
+            );
         }
         let socket = control_socket(&self.cvland_socket);
         tokio::spawn(async move { query(&socket, ControlRequest::Deliver).await })

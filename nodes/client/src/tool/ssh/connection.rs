@@ -32,8 +32,8 @@ const SILENCE_MAX: Duration = Duration::from_secs(60);
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(120);
 /// Time for sshd to close its PAM session.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
-const NO_CONTROLLER_BANNER: &str =
-    "CVLAN: this account needs a recent login, which the server cannot check without a controller.";
+const NO_CONTROLLER_BANNER: &str = "CVLAN: this account needs a recent login, which the server \
+     cannot check without a controller. Try again when the server is connected to one.";
 
 fn read_uid_min() -> u32 {
     parse_uid_min(&fs::read_to_string("/etc/login.defs").unwrap_or_default())

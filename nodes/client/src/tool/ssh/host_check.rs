@@ -44,7 +44,10 @@ async fn check(addresses: &[IpAddr]) -> Result<HostCheck> {
             "{} refuses connections from {address}; admit that address and the peers in /etc/hosts.allow",
             service.name()
         )),
-        Err(error) => Some(format!("the probe of sshd at {address} has no result: {error}")),
+        Err(error) => Some(format!(
+            "cannot test whether sshd accepts connections at {address}: {error}; check that the \
+             tunnel is up"
+        )),
     };
     Ok(result)
 }
@@ -56,7 +59,10 @@ pub(super) async fn check_limits(addresses: &[IpAddr]) -> Result<Vec<IpAddr>> {
     let settings = Settings::read().await?;
     settings.check_pam()?;
     if let Err(error) = last_valid_config::save().await {
-        tracing::warn!("cannot copy sshd's configuration: {error:#}");
+        tracing::warn!(
+            "cannot copy sshd's configuration: {error:#}; after an invalid edit of sshd_config, \
+             peers with an SSH rule may briefly be unable to log in"
+        );
     }
     if has_current_setup() { find_excluded(&settings, addresses).await } else { Ok(Vec::new()) }
 }

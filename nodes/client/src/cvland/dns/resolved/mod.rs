@@ -65,8 +65,8 @@ enum SyncError {
     #[error("{0}; check `resolvectl status`")]
     Call(#[from] ResolvedError),
     #[error(
-        "it has only fallback servers, and would stop using them; set DNS= in \
-         /etc/systemd/resolved.conf"
+        "systemd-resolved has only fallback servers, and would stop using them if cvland added \
+         its own; set DNS= in /etc/systemd/resolved.conf"
     )]
     NeedsFallback,
 }
