@@ -15,7 +15,8 @@ operations! {
     NodeBulkCreate { t }: POST "/tenants/{t}/nodes:bulk" Requires(NetworkWrite, Tenant), NodeBulkRequest => CREATED_OR_OK NodeBulkResponse
         [event: "node.created", body_limit: BodyLimit::Large, replay: Replay::CreatedNodes];
     /// Returns all nodes of a tenant, with one array for each field.
-    NodeColumnsGet { t }: GET(Past) "/tenants/{t}/nodes:columns" Requires(NetworkRead, Tenant), () => OK NodeColumns;
+    NodeColumnsGet { t }: GET(Past) "/tenants/{t}/nodes:columns" Requires(NetworkRead, Tenant), () => OK NodeColumns
+        [query: query::NODE_COLUMNS];
     /// Lists what deleting or disabling nodes would affect.
     NodeConsequenceList { t }: POST "/tenants/{t}/nodes:consequences" Requires(NetworkRead, Tenant), NodeConsequencesRequest => OK ConsequenceList;
     /// Returns a node.

@@ -130,6 +130,11 @@ pub(crate) const LIST_NODES: &[Parameter] = &[
     text("owner", "Selects the nodes of a user, by name or id."),
     text("token", "Selects the nodes that a registration token admitted, by the token's id."),
 ];
+pub(crate) const NODE_COLUMNS: &[Parameter] = &[count(
+    "limit",
+    LIMIT_MAX as u64,
+    "Maximum number of nodes. Selects those that need attention, then the first by name.",
+)];
 const NO_DNS: Parameter = flag("noDns", "Omits the DNS servers.");
 pub(crate) const DEVICE_FILE: &[Parameter] = &[NO_DNS, flag("ipv4Only", "Omits IPv6.")];
 pub(crate) const OWN_DEVICE: &[Parameter] = &[NO_DNS];

@@ -60,6 +60,23 @@ async fn columns_match_the_list() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn limited_columns_have_the_first_nodes_by_name() {
+    let controller = Controller::new().await;
+    let admin = controller.admin().await;
+    admin.acme().await;
+    for name in ["web-10", "web-2", "web-3"] {
+        let body = json!({"cvlan": "prod", "name": name, "wgPublicKey": wg_key()});
+        admin.post(NODES, body).await.expect(201);
+    }
+    let first = admin.get(&format!("{COLUMNS}?limit=1")).await.expect(200);
+    assert_eq!(first.header("x-total-count"), "3");
+    assert_eq!(first.json()["names"], json!(["web-2"]));
+    let all = admin.get(COLUMNS).await.expect(200).json();
+    assert_eq!(admin.get(&format!("{COLUMNS}?limit=3")).await.expect(200).json(), all);
+    admin.get(&format!("{COLUMNS}?limit=0")).await.problem(400, "query_invalid");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn bulk_change_is_atomic() {
     let controller = Controller::new().await;
     let admin = controller.admin().await;

@@ -23,6 +23,7 @@ use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 pub async fn list(Call { cx, .. }: Call<op::NodeColumnsGet>) -> Result<Response, Problem> {
     let (app, tenant) = (cx.app.clone(), cx.tenant()?);
     let (tenant, total) = (tenant.record.id, tenant.nodes.len() as u64);
+    let top_count = cx.query.get("limit").map(|_| cx.query.limit()).transpose()?;
     let tenant_permit = app.quotas.node_columns.acquire(cx.caller()?.session.tenant()).await;
     let permit = app.quotas.node_columns_builds.clone().acquire_owned().await;
     let (head, time, is_gzip) = (cx.head.clone(), cx.read_time(), accepts_gzip(&cx.headers));
@@ -31,7 +32,7 @@ pub async fn list(Call { cx, .. }: Call<op::NodeColumnsGet>) -> Result<Response,
     let (queue, mut chunks) = unbounded_channel();
     let writing = spawn_blocking(move || {
         let _permits = (tenant_permit, permit);
-        write(&node_columns(&app, &head.state, time, tenant), Queue(queue), is_gzip)
+        write(&node_columns(&app, &head.state, time, tenant, top_count), Queue(queue), is_gzip)
     });
     let (sender, body) = streamed::finite(None);
     spawn(async move {

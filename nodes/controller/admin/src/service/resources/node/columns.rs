@@ -1,12 +1,13 @@
 //! Lists all nodes of a tenant in columnar form, built from the state. It is a tenth of the size of
 //! the equivalent node list.
 
+use crate::service::resources::node::top::{self, Rank};
 use cvlan_core::State;
 use cvlan_core::device::config::{ConfigState, Configs};
 use cvlan_core::id::TenantId;
 use cvlan_core::net::address::ipv6_text;
 use cvlan_core::node::own::owner_can_replace;
-use cvlan_core::node::state::NodeFacts;
+use cvlan_core::node::state::{Attention, NodeFacts, NodeState};
 use cvlan_core::node::{Node, Reached, Status};
 use cvlan_core::state::TenantState;
 use cvlan_proto::v1;
@@ -17,16 +18,81 @@ use std::collections::HashMap;
 /// Maximum number of nodes in a response, which bounds the client's memory use.
 pub const COLUMNS_MAX: usize = 100_000;
 
-/// The oldest nodes of this tenant, up to [`COLUMNS_MAX`].
-pub fn node_columns(app: &App, state: &State, time: ReadTime, tenant: TenantId) -> v1::NodeColumns {
+/// The oldest nodes of this tenant, up to [`COLUMNS_MAX`]. `top_count` keeps only those that the
+/// web UI lists first.
+pub fn node_columns(
+    app: &App,
+    state: &State,
+    time: ReadTime,
+    tenant: TenantId,
+    top_count: Option<usize>,
+) -> v1::NodeColumns {
     let Some(tenant) = state.tenants.get(&tenant) else { return v1::NodeColumns::default() };
     let level = app.log.head().feature_level;
     let mut columns = Columns { time, level, ..Columns::default() };
     let mut configs = Configs::new(state, tenant);
-    for node in tenant.nodes.values().take(COLUMNS_MAX) {
+    let mut nodes: Vec<&Node> =
+        tenant.nodes.values().take(COLUMNS_MAX).map(|node| &**node).collect();
+    if let Some(count) = top_count {
+        let ranked = nodes.into_iter().map(|node| {
+            let config = configs.state_of(node);
+            let live = LiveState::read(app, state, time, tenant, node, config.as_ref());
+            (Rank { attention: live.attention, name: &node.name }, node)
+        });
+        nodes = top::select(ranked, count);
+        nodes.sort_by_key(|node| node.id);
+    }
+    for node in nodes {
         columns.add(app, state, tenant, node, configs.state_of(node));
     }
     columns.finish()
+}
+
+/// A node's presence and reports, and the state that follows from them.
+struct LiveState {
+    is_known: bool,
+    online: bool,
+    seen_ms: Option<u64>,
+    faults: Vec<v1::Fault>,
+    health: Option<v1::Health>,
+    node_state: NodeState,
+    attention: Option<Attention>,
+}
+
+impl LiveState {
+    fn read(
+        app: &App,
+        state: &State,
+        time: ReadTime,
+        tenant: &TenantState,
+        node: &Node,
+        config: Option<&ConfigState>,
+    ) -> Self {
+        let (is_known, online, seen_ms) = match node.is_device() {
+            true => {
+                let presence = state.device_presence(tenant, node);
+                (presence.is_known, presence.online, presence.last_seen_ms)
+            }
+            false => {
+                let last = tenant.presence.get(&node.id);
+                (true, last.is_some_and(|last| last.online), last.map(|last| last.since_ms))
+            }
+        };
+        let faults = tenant.visible_faults(node.id);
+        let health = (online && time.is_present()).then(|| app.streams.health(node.id)).flatten();
+        let facts = NodeFacts {
+            status: node.status,
+            is_online: online,
+            is_presence_known: is_known,
+            is_config_outdated: matches!(config, Some(ConfigState::Outdated(_))),
+            is_depended_on: is_known && !online && tenant.is_depended_on(node.id),
+            faults: &faults,
+            health: health.as_ref(),
+        };
+        let node_state = facts.state();
+        let attention = facts.attention();
+        Self { is_known, online, seen_ms, faults, health, node_state, attention }
+    }
 }
 
 #[derive(Default)]
@@ -83,16 +149,8 @@ impl Columns {
         self.has_ipv6 |= node.ipv6.is_some();
         response.revision_steps.push(self.revision.step(node.revision.0));
         response.created_s.push(seconds(node.created_ms));
-        let (is_known, online, seen_ms) = match node.is_device() {
-            true => {
-                let presence = state.device_presence(tenant, node);
-                (presence.is_known, presence.online, presence.last_seen_ms)
-            }
-            false => {
-                let last = tenant.presence.get(&node.id);
-                (true, last.is_some_and(|last| last.online), last.map(|last| last.since_ms))
-            }
-        };
+        let LiveState { is_known, online, seen_ms, faults, health, node_state, attention } =
+            LiveState::read(app, state, self.time, tenant, node, config.as_ref());
         response.last_seen_s.push(seen_ms.filter(|_| !online).map_or(0, seconds));
         response.online.push(flag(online));
         response.presence_known.push(flag(is_known));
@@ -103,21 +161,8 @@ impl Columns {
         self.locked.push(flag(tenant.is_locked(node.id)));
         self.logged_out.push(flag(node.is_logged_out()));
         self.config_replaceable.push(flag(owner_can_replace(state, node, self.level)));
-        let faults = tenant.visible_faults(node.id);
-        let health =
-            (online && self.time.is_present()).then(|| app.streams.health(node.id)).flatten();
-        let facts = NodeFacts {
-            status: node.status,
-            is_online: online,
-            is_presence_known: is_known,
-            is_config_outdated: matches!(config, Some(ConfigState::Outdated(_))),
-            is_depended_on: is_known && !online && tenant.is_depended_on(node.id),
-            faults: &faults,
-            health: health.as_ref(),
-        };
-        let (state_code, attention) = facts.codes();
-        self.states.add(state_code);
-        self.attentions.add(attention);
+        self.states.add(node_state.code());
+        self.attentions.add(attention.map_or("", Attention::code));
         if !faults.is_empty() {
             response.faults.push(v1::NodeFaults {
                 node_id: node.id.text(),

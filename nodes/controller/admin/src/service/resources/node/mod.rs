@@ -4,6 +4,7 @@ pub mod columns;
 pub mod expiry;
 pub mod own;
 pub mod state;
+mod top;
 
 use crate::service::call::{Call, CallContext, Reply};
 use crate::service::collection::{Collection, Rendered, Source};
