@@ -44,14 +44,16 @@ async function machinesMake() {
   }
 }
 
-/** Milliseconds until the first frame with rows. */
+/** Milliseconds until the first frame with rows, and until the list has all machines. */
 const rowsAfter = (hash) =>
   page.evaluate(async (next) => {
     const begin = performance.now();
     location.hash = next;
-    const frame = () => new Promise(requestAnimationFrame);
-    while (!document.querySelector("[data-row]")) await frame();
-    return performance.now() - begin;
+    const shown = async (selector) => {
+      while (!document.querySelector(selector)) await new Promise(requestAnimationFrame);
+      return performance.now() - begin;
+    };
+    return { first: await shown("[data-row]"), all: await shown("table[aria-busy=false]") };
   }, hash);
 
 /** Milliseconds from the input until the rows change. */
@@ -102,12 +104,15 @@ try {
   await page.keyboard.press("Enter");
   const first = page.getByText("No machines in net yet");
   await first.waitFor();
+  const loads = [];
   await figure("page_first_rows", async () => {
     await page.goto(`${controller.url}#/few`);
     await page.reload();
     await first.waitFor();
-    return rowsAfter("#/many");
+    loads.push(await rowsAfter("#/many"));
+    return loads.at(-1).first;
   });
+  await figure("page_all_rows", (round) => loads[round].all);
   const [sent, unpacked] = await page.evaluate(() => {
     const list = performance.getEntriesByType("resource").findLast(({ name }) => name.endsWith("/nodes:columns"));
     return [list.encodedBodySize, list.decodedBodySize].map((bytes) => (bytes / 1e6).toFixed(2));
@@ -118,7 +123,7 @@ try {
       location.hash = "#/many/~networks";
     });
     await page.locator("[data-row]").first().waitFor({ state: "detached" });
-    return rowsAfter("#/many");
+    return (await rowsAfter("#/many")).first;
   });
   await figure("page_filter", (round) => filtered(FILTERS[round]));
   await filtered("");

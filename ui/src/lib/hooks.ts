@@ -94,9 +94,12 @@ export const keyHint = (key: string) => (matchMedia("(pointer: coarse)").matches
 /** The overscan, and the step in which the range moves, in pixels. */
 const OVERSCAN_PX = 340;
 
-/** The visible pixel range of a scrolled list, including the overscan. */
+/**
+ * The visible pixel range of a scrolled list, including the overscan. Call it in the component that renders the
+ * scroller: the layout effects of its children run before React sets the ref.
+ */
 export function useVisibleRange(scroller: RefObject<HTMLElement | null>) {
-  const [range, setRange] = useState({ from: 0, to: 2_000 });
+  const [range, setRange] = useState({ from: 0, to: 0 });
   useLayoutEffect(() => {
     const element = scroller.current;
     if (!element) return;

@@ -6,13 +6,13 @@ import { remember } from "../../lib/remember";
 import { useStore } from "../../lib/store";
 import { useCvlans } from "../cvlan/model";
 import { useGateways } from "../gateway";
-import { useNodes } from "../node/api";
+import { useNodes, useTopNodes } from "../node/api";
 import { useRoutes } from "../route";
 import { useTokens } from "../token/model";
 import { useRefusals } from "../token/refusals";
 import { useUsers } from "../user/api";
 import { mayReadUsers } from "../user/model";
-import { type Machine, machinesOf, type Sources, versionNewest } from "./model";
+import { type Machine, machinesOf, machinesSort, type Sources, sortParse, versionNewest } from "./model";
 
 /** Poll interval on pages that do not list routes. */
 export const ROUTES_MS = 30_000;
@@ -46,6 +46,16 @@ export function useMachines(tenant: Tenant | undefined, { cvlanId, text }: Serve
   };
   const nodes = query.data?.items;
   return { query, machines: nodes && cachedMachines({ nodes, ...sources }) };
+}
+
+/** The top of a large tenant's list in the default order. It lacks refused machines, which depend on all nodes. */
+export function useTopMachines(tenantId: string): Machine[] | undefined {
+  const nodes = useTopNodes(tenantId);
+  const cvlans = useCvlans(tenantId).data?.items ?? NONE;
+  return useMemo(() => {
+    const sources = { cvlans, tokens: NONE, refusals: NONE, routes: NONE, gateways: NONE };
+    return nodes && machinesSort(machinesOf({ nodes, ...sources }, 0), sortParse(""));
+  }, [nodes, cvlans]);
 }
 
 /** The newest version, or "" if no machine is outdated. */

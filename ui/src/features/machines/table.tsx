@@ -27,6 +27,8 @@ interface TableProps {
   empty: readonly ColumnName[];
   /** The applied filter; empty while results are loading. */
   appliedFilter: string;
+  /** True while only the top of the list has loaded. */
+  isLoading: boolean;
 }
 
 /** The scroll position and the focused row, restored on return from a machine's page. */
@@ -60,7 +62,7 @@ function useRowNavigation(
   const returns = useRef(isBack);
   const total = groups.reduce((sum, group) => sum + group.count, 0);
   useEffect(() => {
-    // The rows are rendered again once their width is known.
+    // The rows are rendered once their width is known.
     if (!stepped.current && !(returns.current && width > 0)) return;
     const link = scroller.current?.querySelector<HTMLElement>(`[data-row="${at}"]`);
     if (!link) return;
@@ -91,16 +93,17 @@ const STEPS: Readonly<Record<string, number>> = {
 };
 
 /** Focuses the row that last had the focus. */
-export function rowFocus(within: Element | null | undefined): void {
+export function rowFocus(within: Element | null | undefined, options?: FocusOptions): void {
   const row = within?.querySelector<HTMLElement>('[data-row][tabindex="0"]') ?? within?.querySelector("[data-row]");
-  if (row instanceof HTMLElement) row.focus();
+  if (row instanceof HTMLElement) row.focus(options);
 }
 
 /** Arrow keys move, x selects, Enter opens, and Delete deletes. */
 export const MachineTable = memo(function MachineTable(props: TableProps) {
-  const { needs, others, selected, onSelect, appliedFilter } = props;
+  const { needs, others, selected, onSelect, appliedFilter, isLoading } = props;
   const scroller = useRef<HTMLDivElement>(null);
   const { width } = useSize(scroller);
+  const range = useVisibleRange(scroller);
   const narrow = width < NARROW_BELOW;
   const columns = columnsOf(width, props.empty);
   const heights = narrow ? NARROW : WIDE;
@@ -109,8 +112,8 @@ export const MachineTable = memo(function MachineTable(props: TableProps) {
   const last = useRef(0);
   useScrollRestore(scroller);
   useShortcut("ArrowDown", () => rowFocus(scroller.current));
-  // After a deletion, focus the next row.
-  useFocusLost(scroller, () => rowFocus(scroller.current));
+  // After a deletion, focus the next row. Scrolling also removes the focused row, and must not be undone.
+  useFocusLost(scroller, () => rowFocus(scroller.current, { preventScroll: true }));
 
   const machineAt = (index: number) => (index < needs.length ? needs[index] : others[index - needs.length]);
   /** With Shift, toggles the range from the previously toggled row. */
@@ -143,7 +146,8 @@ export const MachineTable = memo(function MachineTable(props: TableProps) {
       <div ref={scroller} className="card min-h-0 overflow-auto">
         <table
           className="w-full table-fixed border-separate border-spacing-0"
-          aria-rowcount={needs.length + others.length}
+          aria-busy={isLoading}
+          aria-rowcount={isLoading ? -1 : needs.length + others.length}
         >
           {narrow && (
             <colgroup>
@@ -153,7 +157,7 @@ export const MachineTable = memo(function MachineTable(props: TableProps) {
           )}
           {!narrow && <Head {...props} columns={columns} />}
           <tbody onKeyDown={press} onFocus={(event) => reach(rowOf(event.target) ?? at)}>
-            <Rows {...{ ...props, narrow, columns, at, heights, scroller, toggle, groups }} />
+            <Rows {...{ ...props, narrow, columns, at, heights, range, toggle, groups }} />
           </tbody>
         </table>
         {appliedFilter && needs.length + others.length === 0 && (
@@ -178,12 +182,12 @@ interface RowsProps extends TableProps {
   narrow: boolean;
   columns: readonly ColumnName[];
   at: number;
-  scroller: React.RefObject<HTMLElement | null>;
+  /** The pixels to fill with rows. */
+  range: { from: number; to: number };
   toggle: (index: number, isRange?: boolean) => void;
 }
 
-function Rows({ groups, heights, needs, others, scroller, toggle, at, ...rest }: RowsProps) {
-  const range = useVisibleRange(scroller);
+function Rows({ groups, heights, needs, others, range, toggle, at, isLoading, ...rest }: RowsProps) {
   const now = useMinute();
   const context: RowContext = { ...rest, now };
   const span = columnCount(context);
@@ -211,18 +215,20 @@ function Rows({ groups, heights, needs, others, scroller, toggle, at, ...rest }:
   };
   return (
     <>
-      {needs.length > 0 && <Title span={span} text="Needs attention" total={needs.length} />}
+      {needs.length > 0 && <Title {...{ span, isLoading }} text="Needs attention" total={needs.length} />}
       {part(needs, groups[0])}
-      {needs.length > 0 && others.length > 0 && <Title span={span} text="Other machines" total={others.length} />}
+      {needs.length > 0 && others.length > 0 && (
+        <Title {...{ span, isLoading }} text="Other machines" total={others.length} />
+      )}
       {part(others, groups[1])}
     </>
   );
 }
 
-const Title = ({ text, total, span }: { text: string; total: number; span: number }) => (
+const Title = ({ text, total, span, isLoading }: { text: string; total: number; span: number; isLoading: boolean }) => (
   <tr className="h-7.5">
     <th colSpan={span} scope="rowgroup" className="label border-b border-line/60 bg-ground px-3.5 text-left">
-      {text} <span className="num font-normal text-muted">{count(total)}</span>
+      {text} {!isLoading && <span className="num font-normal text-muted">{count(total)}</span>}
     </th>
   </tr>
 );
@@ -266,10 +272,13 @@ const columnsOf = (width: number, empty: readonly ColumnName[]): ColumnName[] =>
 const HEAD = "sticky top-0 z-10 border-b bg-panel px-2.5 text-left font-normal";
 
 function Head(props: TableProps & { columns: readonly ColumnName[] }) {
-  const { needs, others, onSort, selected, onSelect, columns } = props;
+  const { needs, others, onSort, selected, onSelect, columns, isLoading } = props;
   const total = useMemo(() => rowsCount({ needs, others }), [needs, others]);
   const ids = () => [...needs, ...others].filter(({ node }) => node).map(({ id }) => id);
-  const isAll = total > 0 && selected !== undefined && selected.size >= total && ids().every((id) => selected.has(id));
+  const isAll = useMemo(() => {
+    if (total === 0 || !selected || selected.size < total) return false;
+    return [...needs, ...others].every(({ id, node }) => !node || selected.has(id));
+  }, [needs, others, selected, total]);
   const sort = sortParse(props.sort);
   return (
     <thead>
@@ -278,7 +287,8 @@ function Head(props: TableProps & { columns: readonly ColumnName[] }) {
           <th className={`${HEAD} w-10 pl-3.5`}>
             <input
               type="checkbox"
-              aria-label={`Select all ${count(total)}`}
+              aria-label={isLoading ? "Select all" : `Select all ${count(total)}`}
+              disabled={isLoading}
               className="block size-4 accent-solid"
               checked={isAll}
               onChange={() => onSelect(new Set(isAll ? [] : ids()))}

@@ -14,7 +14,8 @@ import { type Shown, shownHref, shownOf, useViews, VIEW_NAME_MAX, type View, vie
 
 interface TabsProps {
   tenant: Tenant;
-  machines: readonly Machine[];
+  /** Undefined while they load. */
+  machines: readonly Machine[] | undefined;
   shown: Shown;
   nowMs: number;
 }
@@ -50,7 +51,7 @@ const NONE: readonly Machine[] = [];
 
 /** The counts are deferred, so that the rows render first. */
 export const ViewTabs = memo(function ViewTabs({ tenant, shown, nowMs, ...props }: TabsProps) {
-  const machines = useDeferredValue(props.machines, NONE);
+  const machines = useDeferredValue(props.machines ?? NONE, NONE);
   const tabs = useTabs(tenant.slug, machines);
   const filters = tabs.map(filterOf).join("\n");
   const counts = useMemo(

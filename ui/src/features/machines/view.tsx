@@ -17,7 +17,7 @@ import { NODES_MAX } from "../node/api";
 import { DeviceAddDialog } from "../node/device";
 import { TokenCreateDialog } from "../token/dialogs";
 import { mayManageNetworks, maySupportNodes } from "../user/model";
-import { type ServerFilter, useMachines, useVersionNewest } from "./api";
+import { type ServerFilter, useMachines, useTopMachines, useVersionNewest } from "./api";
 import { ApprovalBanner } from "./approvals";
 import { BulkBar } from "./bulk";
 import { type Filter, filterParse } from "./filter";
@@ -80,11 +80,15 @@ export function MachinesView({ user, tenant, route }: MachinesProps) {
   const found = useMachines(tenant, isPartial ? serverFilterOf(filter, cvlans.data?.items ?? []) : undefined);
   const nowMs = useMinute();
   const { machines } = found;
-  const sorted = cachedSorted({ machines, sort: shown.sort });
+  const isLoading = !all.machines;
+  const failed = isLoading && all.query.error;
+  const top = useTopMachines(tenant.id);
+  const loaded = all.machines ?? (failed ? undefined : top);
+  const sorted = isLoading ? (top ?? NONE) : cachedSorted({ machines, sort: shown.sort });
   const rows = useMemo(() => machinesSplit(machinesFilter(sorted, filter, nowMs)), [sorted, filter, nowMs]);
   const [selected, setSelected] = useState<ReadonlySet<string>>(new Set());
   const newest = useVersionNewest(all.machines ?? NONE);
-  const empty = useMemo(() => columnsEmpty(all.machines ?? []), [all.machines]);
+  const empty = useMemo(() => columnsEmpty(loaded ?? NONE), [loaded]);
   const mayWrite = mayManageNetworks(user);
   const held = useMemo(() => machinesCount(all.machines ?? []), [all.machines]);
   const total = isPartial ? tenant.nodeCount : held;
@@ -95,7 +99,8 @@ export function MachinesView({ user, tenant, route }: MachinesProps) {
   if (cvlans.data?.items.length === 0) return <NetworkNone alone {...{ user, tenant }} />;
   // The Networks page has them all.
   const filling = cvlans.data?.items.find(isFull) ?? cvlans.data?.items.find(({ rangeWarning }) => rangeWarning);
-  const failed = !all.machines && all.query.error;
+  // A filter or another order needs all machines.
+  const hasRows = !isLoading || (text === "" && sort === "");
   return (
     <div className="relative flex min-h-0 flex-1 flex-col">
       <Head {...{ tenant, mayWrite }} machines={all.machines} cvlans={cvlans.data?.items ?? []} />
@@ -104,35 +109,39 @@ export function MachinesView({ user, tenant, route }: MachinesProps) {
           <ProblemBox error={failed} onRetry={() => void all.query.refetch()} />
         </div>
       )}
-      {!failed && !all.machines && <Skeleton rows={8} />}
+      {!failed && !loaded && <Skeleton rows={8} />}
       {all.machines?.length === 0 && <FirstMachine {...{ user, tenant }} cvlans={cvlans.data?.items ?? []} />}
-      {all.machines && all.machines.length > 0 && (
+      {loaded && loaded.length > 0 && (
         <>
           {filling && (
             <div className="gutter mb-3">
               <RangeBanner user={user} cvlan={filling} />
             </div>
           )}
-          {maySupportNodes(user) && <ApprovalBanner tenant={tenant} machines={all.machines} />}
+          {maySupportNodes(user) && <ApprovalBanner tenant={tenant} machines={all.machines ?? NONE} />}
           <ViewTabs {...{ tenant, nowMs }} shown={address} machines={all.machines} />
-          <FilterField {...{ shown, filter, total }} found={rowsCount(rows)} onType={setTyped} />
+          <FilterField {...{ shown, filter, total, isLoading }} found={rowsCount(rows)} onType={setTyped} />
           {isPartial && (
             <p className="gutter pb-2 text-xs text-warn">
               The list shows at most {count(NODES_MAX)} machines at a time. Text and network filters search all
               machines.
             </p>
           )}
-          <MachineTable
-            {...rows}
-            tenant={tenant.slug}
-            sort={sort}
-            onSort={onSort}
-            selected={maySupportNodes(user) ? selected : undefined}
-            onSelect={setSelected}
-            newest={newest}
-            empty={empty}
-            appliedFilter={found.query.isPlaceholderData ? "" : text}
-          />
+          {!hasRows && <Skeleton rows={8} />}
+          {hasRows && (
+            <MachineTable
+              {...rows}
+              tenant={tenant.slug}
+              sort={sort}
+              onSort={onSort}
+              selected={maySupportNodes(user) ? selected : undefined}
+              onSelect={setSelected}
+              newest={newest}
+              empty={empty}
+              appliedFilter={found.query.isPlaceholderData ? "" : text}
+              isLoading={isLoading}
+            />
+          )}
           <BulkBar {...{ user, tenant, selected }} machines={sorted} onSelect={setSelected} />
         </>
       )}
@@ -186,10 +195,11 @@ interface FilterFieldProps {
   filter: Filter;
   found: number;
   total: number;
+  isLoading: boolean;
   onType: (text: string) => void;
 }
 
-function FilterField({ shown, filter, found, total, onType }: FilterFieldProps) {
+function FilterField({ shown, filter, found, total, isLoading, onType }: FilterFieldProps) {
   const field = useRef<HTMLInputElement>(null);
   useShortcut("/", () => field.current?.focus());
   return (
@@ -214,7 +224,7 @@ function FilterField({ shown, filter, found, total, onType }: FilterFieldProps) 
         />
       </label>
       <span className="num shrink-0 text-xs text-muted phone:hidden">
-        {count(found)} of {count(total)}
+        {isLoading ? "Loading…" : `${count(found)} of ${count(total)}`}
       </span>
       <p id="filter-problem" role="status" className="basis-full text-xs text-warn">
         {filter.problem}

@@ -1,6 +1,6 @@
-import { keepPreviousData, useQuery, useQueryClient } from "@tanstack/react-query";
+import { keepPreviousData, type QueryClient, skipToken, useQuery, useQueryClient } from "@tanstack/react-query";
 import { call, callWithHeaders } from "../../api/call";
-import type { Node } from "../../api/types";
+import type { Node, Tenant } from "../../api/types";
 import * as api from "../../gen/api";
 import type { Snapshot } from "../../live/fold";
 import { listRead } from "../../live/list";
@@ -25,6 +25,29 @@ async function nodesRead(tenantId: string, before: readonly Node[] = [], signal:
   return { seq, items, complete: items.length >= total };
 }
 
+/** A smaller tenant loads too fast to gain from another round trip. */
+const TOP_FROM_NODES = 2_000;
+/** Enough rows to fill a tall screen. */
+const TOP_NODES = 50;
+
+const topKey = (tenantId: string) => ["top-nodes", tenantId];
+
+/** Runs before `nodesRead`, because the controller builds one list at a time. */
+async function loadTopNodes(client: QueryClient, tenantId: string, signal: AbortSignal): Promise<void> {
+  const tenant = client.getQueryData<Snapshot<Tenant>>(["tenants"])?.items.find(({ id }) => id === tenantId);
+  if (!tenant || tenant.nodeCount < TOP_FROM_NODES) return;
+  try {
+    const columns = await call(api.nodeColumnsGet, { tenant: tenantId, limit: TOP_NODES }, { signal });
+    client.setQueryData(topKey(tenantId), nodesOfColumns(tenantId, columns));
+  } catch {
+    // An earlier controller rejects `limit`. The full read reports any other problem.
+  }
+}
+
+/** The first rows of a large tenant, which `useNodes` loads before the others. Events do not update them. */
+export const useTopNodes = (tenantId: string) =>
+  useQuery<Node[]>({ queryKey: topKey(tenantId), queryFn: skipToken }).data;
+
 /**
  * An empty tenant id disables the query. `cvlanId` and `search` filter on the controller, for tenants that are too
  * large to load completely. Only filtered results include public keys.
@@ -34,10 +57,12 @@ export function useNodes(tenantId: string, cvlanId = "", search = "") {
   const queryKey = ["nodes", tenantId, cvlanId, search];
   return useQuery({
     queryKey,
-    queryFn: ({ signal }) => {
+    queryFn: async ({ signal }) => {
+      if (cvlanId || search)
+        return listRead(api.nodeList, { tenant: tenantId, cvlan: cvlanId, q: search }, NODES_MAX, signal);
       const before = client.getQueryData<Snapshot<Node>>(queryKey)?.items;
-      if (!cvlanId && !search) return nodesRead(tenantId, before, signal);
-      return listRead(api.nodeList, { tenant: tenantId, cvlan: cvlanId, q: search }, NODES_MAX, signal);
+      if (!before) await loadTopNodes(client, tenantId, signal);
+      return nodesRead(tenantId, before, signal);
     },
     enabled: tenantId !== "",
     placeholderData: (before, query) => (query?.queryKey[1] === tenantId ? keepPreviousData(before) : undefined),
