@@ -145,6 +145,23 @@ new_token() { cvlanctl token create --cvlan office --expires 1h --max-uses 9 -o 
 add_device() { cvlanctl node create "$@" --cvlan office --wg-public-key "$(wg genkey | wg pubkey)" >/dev/null; } # NAME [FLAG…]
 address_of() { cvlanctl node get "$1" -o json | jq -r .ipv4; }
 
+device_setting() { sed -n "s/^$2 = \([^,]*\).*/\1/p" "$1.conf"; } # DEVICE KEY
+# Creates a device, and runs wireguard-go with its file on a new host. The hosts share the directory of control sockets,
+# so each interface has its device's name.
+start_device() { # NAME RANGE
+  cvlanctl node create "$1" --config-file "$1.conf"
+  add_host "$1"
+  start "$1" ip netns exec "$1" wireguard-go -f "$1"
+  wg-quick strip "./$1.conf" >"$1.wg"
+  eventually on "$1" wg setconf "$1" "$1.wg"
+  on "$1" ip address add "$(device_setting "$1" Address)" dev "$1"
+  on "$1" ip link set dev "$1" up
+  on "$1" ip route replace "$2" dev "$1"
+}
+device_resolves() { # DEVICE NODE
+  prints "$(address_of "$2")" on "$1" dig +short +time=1 +tries=1 "@$(device_setting "$1" DNS)" "$2.office.internal"
+}
+
 start_agent() { # HOST
   start "$1-ctrl" ip netns exec "$1" cvlan-ctrl --cvland-socket "/run/$1/cvland.sock" --state-dir "$HOME/$1/ctrl" \
     --token "$(cat "$1/token")" --hostname "$1"

@@ -4,6 +4,7 @@ set -euo pipefail
 programs=$(realpath "${1:?the directory of the programs, such as target/debug}")
 shift
 archives=$(realpath -m "${CVLAN_RELEASES:-$(dirname "$0")/../../../../shared/compat}")
+vpp=${VPP_BIN:+$(realpath -es "$VPP_BIN")}
 cd "$(dirname "$0")/../../.."
 . deploy/test/lib.sh
 here=$PWD/deploy/test/upgrade
@@ -43,7 +44,7 @@ run_case() { # NAME RELEASE
   local status=0
   mkdir "$directory"
   # shellcheck disable=SC2016 # the inner shell expands them
-  env -i PATH="$PATH" HOME="$directory" XDG_CACHE_HOME="${XDG_CACHE_HOME:-$HOME/.cache}" FROM="$2" RELEASES="$work/releases" \
+  env -i PATH="$PATH" HOME="$directory" XDG_CACHE_HOME="${XDG_CACHE_HOME:-$HOME/.cache}" FROM="$2" RELEASES="$work/releases" VPP_BIN="$vpp" \
     timeout --foreground -s KILL $((3 * WAIT_TIMEOUT)) "${ISOLATE[@]}" bash -c '. "$0"; . "$1"' "$here/lib.sh" "$here/cases/$1.sh" \
     </dev/null >"$directory/output" 2>&1 || status=$?
   case $status in
