@@ -65,7 +65,8 @@ pub(crate) fn open(
                     file = name,
                     %error,
                     "history before entry {expected_index} is incomplete, because a log file is \
-                     unreadable; this controller fetches it again from another cluster member"
+                     unreadable; this controller fetches it again if another cluster member has \
+                     it"
                 );
                 break;
             }

@@ -150,7 +150,8 @@ pub async fn release_other_block(state_dir: &Path, tunnel: Option<(&str, u16)>) 
     if let Err(error) = released.and_then(|()| Ok(fs::remove_file(state_dir.join(FILE))?)) {
         tracing::warn!(
             "cannot clean up after the previous tunnel device, so the routes of {ifname} may \
-             still be blocked: {error:#}; stop cvland, then run `cvland --clean-up`"
+             still be blocked: {error:#}; from a session outside the tunnel, stop cvland, run \
+             `cvland --clean-up --ifname {ifname} --listen-port {port}`, and start cvland again"
         );
     }
 }

@@ -456,13 +456,14 @@ impl Forwarder {
             {
                 tracing::warn!(
                     "cannot disable forwarding on {name}: {error}; run `sysctl -w \
-                     net.ipv4.conf.{name}.forwarding=0`"
+                     net/ipv4/conf/{name}/forwarding=0`"
                 );
             }
             if let Err(error) = confine_forwarding(name, false) {
                 tracing::warn!(
                     "cannot remove the routing rule for {name}: {error}; it may still restrict \
-                     forwarding, so delete it with `ip rule del`"
+                     forwarding, so find it with `ip rule`, and delete it if {name} should \
+                     forward other traffic"
                 );
             }
             false

@@ -206,7 +206,8 @@ async fn remove(table: &FilterTable, signature: &str) {
     if let Err(error) = table.apply(&script).await {
         tracing::warn!(
             "cannot remove the CVLAN's exemption from Tailscale's firewall: {error}; delete the \
-             rules with the comment cvlan-tailscale-PORT from the chain ts-input"
+             rules with the comment cvlan-tailscale-PORT from the chain ts-input, and the \
+             nftables table of the same name"
         );
     }
 }

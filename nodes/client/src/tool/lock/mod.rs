@@ -99,8 +99,9 @@ pub async fn run(daemon: &DaemonLocation, command: LockCommand, format: Format) 
             let own = status.addresses.first().and_then(|it| it.parse::<IpNet>().ok());
             if let Some(own) = own.map(|it| it.addr()).filter(|it| !file.table.is_local(*it)) {
                 bail!(
-                    "the line `self` of {FILE} lacks {own}, so this machine is cut off; add \
-                    this address to that line"
+                    "the line `self` of {FILE} lacks {own}, so this machine is cut off; add this \
+                     address to that line only if the address change was intended, because a \
+                     compromised controller can cause it too"
                 );
             }
             show(format, "result", &format!("on, {}", plural(file.peers.len(), "peer")))?;

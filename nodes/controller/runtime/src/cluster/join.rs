@@ -161,7 +161,7 @@ pub async fn join(
                 member = own.member,
                 token = claims.member_id,
                 "ignoring an outdated join token, because this controller has been rebuilt since; \
-                 remove --join-token"
+                 remove CVLAN_JOIN_TOKEN, --join-token or the token file"
             );
             return Ok(own);
         }

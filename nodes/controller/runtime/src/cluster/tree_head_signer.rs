@@ -200,8 +200,8 @@ impl TreeHeadSigner {
                         theirs,
                         ours,
                         "another voter's log has a different root hash, so its log or this \
-                         controller's is corrupt or altered; check both with `cvlan-api log \
-                         verify`"
+                         controller's is corrupt or altered; check each with `cvlan-api log \
+                         verify` while it is stopped, one at a time to keep the quorum"
                     );
                 }
                 Err(why) => {

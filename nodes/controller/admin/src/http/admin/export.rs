@@ -285,7 +285,7 @@ impl Writer {
         if self.tree.root() != self.root {
             return Err(
                 "the events do not hash to the signed root, so this controller's log may be \
-                 corrupt; run `cvlanctl log verify`"
+                 corrupt; check it with `cvlan-api log verify` while this controller is stopped"
                     .to_owned(),
             );
         }

@@ -80,8 +80,8 @@ pub async fn write(
             tenant = key.tenant.text(),
             api_key = &*key.name,
             user = &*key.creator_name,
-            "a disabled user's API key is still valid, except for managing users; delete the key \
-             unless a script still needs it"
+            "a disabled user's API key is still valid, except for managing users; delete the key, \
+             and give a new one to any script that uses it"
         );
     }
 
