@@ -910,7 +910,7 @@ export const nodeBulkCreate: Operation<{ tenant: string; confirmWithin?: number 
   { method: "POST", path: "/tenants/{tenant}/nodes:bulk", defaults: NODE_BULK_RESPONSE, itemDefaults: NODE };
 
 /** Returns all nodes of a tenant, with one array for each field. */
-export const nodeColumnsGet: Operation<{ tenant: string }, never, NodeColumns> =
+export const nodeColumnsGet: Operation<{ tenant: string; limit?: number | string }, never, NodeColumns> =
   { method: "GET", path: "/tenants/{tenant}/nodes:columns", defaults: NODE_COLUMNS };
 
 /** Lists what deleting or disabling nodes would affect. */

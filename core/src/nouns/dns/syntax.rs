@@ -159,7 +159,7 @@ impl DnsName {
         absolute(text, name, NameKind::Domain)
     }
 
-    pub(super) fn new(text: &str, is_relative: bool) -> Self {
+    pub(crate) fn new(text: &str, is_relative: bool) -> Self {
         if is_relative { Self::Relative(text.to_owned()) } else { Self::Absolute(text.to_owned()) }
     }
 
