@@ -149,7 +149,9 @@ impl Checker {
             (Some(Kind::State(BackupState { piece: chunk })), Some(_)) => {
                 let more = chunk.len() as u64;
                 if more == 0 || more > self.state {
-                    return Err(self.fault("the base snapshot is longer than the header declares"));
+                    return Err(
+                        self.fault("the backup is damaged: its snapshot does not match its header")
+                    );
                 }
                 self.state -= more;
                 Ok(Some(Part::State(chunk)))
@@ -386,10 +388,10 @@ mod tests {
         let cases: &[(&str, Change)] = &[
             ("snapshot is incomplete", &|r| drop(r.remove(2))),
             ("snapshot is incomplete", &|r| drop(r.drain(1..3))),
-            ("the base snapshot is longer than the header declares", &|r| {
+            ("the backup is damaged: its snapshot does not match its header", &|r| {
                 r.insert(3, r[2].clone())
             }),
-            ("the base snapshot is longer than the header declares", &|r| {
+            ("the backup is damaged: its snapshot does not match its header", &|r| {
                 r.insert(1, record(Kind::State(BackupState::default())))
             }),
             ("snapshot is invalid", &|r| base(r).seq = 309),

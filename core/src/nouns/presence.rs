@@ -239,7 +239,7 @@ impl Noun for PresenceCommand {
                     return Err(Rejection::invalid(
                         "too_many_transitions",
                         format!(
-                            "{} transitions given; a command accepts at most {TRANSITIONS_MAX}",
+                            "a controller reported {} nodes as online or offline at once, but the limit is {TRANSITIONS_MAX}; report this bug",
                             transitions.len()
                         ),
                     ));

@@ -63,7 +63,7 @@ impl Gain<'_> {
         let others =
             if self.first.node.is_some() && self.moves.len() > 1 { " and others" } else { "" };
         format!(
-            "allows more after {moment}, because {} {verb} {subject} {}{others}",
+            "allows more access after {moment}, because {} {verb} {subject} {}{others}",
             self.networks, self.first.name
         )
     }
@@ -73,9 +73,8 @@ impl Gain<'_> {
         match self.restricts {
             _ if self.version == Version::Restorable => "confirm the pending rules".to_owned(),
             true => format!("replace the address with {kind}:{}", self.first.name),
-            false => {
-                "remove the address, or replace it with the names that it stands for".to_owned()
-            }
+            false => "remove the address from the rule, or replace it with node:NAME or cvlan:NAME"
+                .to_owned(),
         }
     }
 }

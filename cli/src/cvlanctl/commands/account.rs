@@ -50,8 +50,8 @@ pub struct Login {
     /// The identity provider, if there are several; implies --sso
     #[arg(long, conflicts_with_all = ["name", "password_stdin"])]
     provider: Option<String>,
-    /// Print a login link to open on any device, then read the code that the browser shows from stdin; implies
-    /// --sso [default over SSH]
+    /// Print a login link to open on any device, then paste the browser's code here; implies
+    /// --sso [default for single sign-on over SSH]
     #[arg(long, conflicts_with_all = ["name", "password_stdin"])]
     no_browser: bool,
     /// In a CI job: exchange the job's OIDC token for a session of 15 minutes. Takes the name from `cvlanctl trust

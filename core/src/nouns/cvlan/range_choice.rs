@@ -145,8 +145,8 @@ impl<'t> RangeChoice<'t> {
                 && !self.controller_ips.iter().any(|ip| range.contains(ip))
         };
         candidates.find(|range| is_free((*range).into())).ok_or_else(|| {
-            let detail = "this tenant has no free range of this size in the address space that \
-                 Tailscale apps support; specify a smaller range";
+            let detail = "no range is free for this CVLAN among the addresses that Tailscale apps \
+                 support (for IPv4, 100.64.0.0/10); specify a smaller range";
             Rejection::conflict("ranges_exhausted", detail)
         })
     }

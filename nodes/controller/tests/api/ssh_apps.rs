@@ -161,5 +161,8 @@ async fn explain_reports_that_an_app_ignores_own_name() {
 
     let found = admin.get("/tenants/acme/policy/explain?from=laptop&to=wiki&ssh=ann").await.json();
     assert_eq!(found["verdict"], "deny");
-    assert!(found["warnings"].to_string().contains("wiki does not apply own-name"), "{found}");
+    assert!(
+        found["warnings"].to_string().contains("wiki refuses logins with `as: [own-name]`"),
+        "{found}"
+    );
 }

@@ -86,7 +86,10 @@ pub fn read_sources(arguments: &[String]) -> Result<Vec<Source>, Failure> {
         let text = read_text(&name).map_err(as_invalid)?;
         length += text.len();
         if length > TEXT_MAX {
-            return Err(invalid(format!("the files exceed the limit of {} MiB", TEXT_MAX >> 20)));
+            return Err(invalid(format!(
+                "together, the files exceed the limit of {} MiB; pass fewer or smaller files",
+                TEXT_MAX >> 20
+            )));
         }
         let name = if name == "-" { "standard input" } else { &name };
         sources.push(Source { name: name.into(), text });

@@ -120,8 +120,8 @@ fn others(found: &Forced, member: u64) -> String {
 fn describe_consequences(found: &Forced, member: u64, others: &str) -> String {
     format!(
         "--force-new-cluster permanently makes this member ({member}) the only member of a new \
-         cluster. It has events up to {}. Events that only the others have ({others}) will be \
-         lost, and none of them can rejoin. To proceed, use --force-new-cluster={}",
+         cluster. Its log ends at event {}. The other members ({others}) cannot rejoin, and \
+         events that only they have will be lost. To proceed, use --force-new-cluster={}",
         found.seq, found.epoch
     )
 }

@@ -51,5 +51,5 @@ fn server_warning(server: &Node) -> String {
         true => ("that needs an agent of 0.5 or later", "upgrade CVLAN there"),
         false => ("only an agent can recognise system accounts", NAME_ACCOUNT),
     };
-    format!("{} does not apply own-name, because {cause}; {remedy}", server.name)
+    format!("{} refuses logins with `as: [own-name]`, because {cause}; {remedy}", server.name)
 }
