@@ -36,7 +36,7 @@ pub(super) fn certificate_grants(tenant: &TenantState, change: &ResourceChange) 
     let Some(FieldChange { before, after, .. }) = targets else { return Vec::new() };
 
     let has_client = |id: NodeId| tenant.nodes.get(&id).is_none_or(|node| node.has_client());
-    let added = after.iter().filter(|it| !before.contains(it));
+    let added = after.iter().filter(|it| !is_target(tenant, cvlan, &name, it));
     let mut members = Vec::from_iter(added.filter(|it| it.parse().is_ok_and(has_client)));
     if members.iter().any(|it| target_edit(tenant, cvlan, &name, it).is_some()) {
         members.extend(before.iter().filter(|it| !after.contains(it)));

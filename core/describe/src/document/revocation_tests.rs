@@ -523,3 +523,31 @@ fn also_seen_takes_only_numbers() {
         );
     }
 }
+
+#[test]
+fn a_removed_member_does_not_return_by_changing_its_name_twice() {
+    let remove_web = || {
+        let request = serde_json::from_value(json!({"removeNodes": [node(1).text()]})).unwrap();
+        Command::Group(GroupCommand::Update { tenant: tenant(1), id: GROUP, request })
+    };
+    let has_web = |w: &World| w.first_tenant().groups[&GROUP].nodes.contains(&node(1));
+    let mut w = office();
+    w.ok(group_of(&[1]));
+    let group = w.first_tenant().groups[&GROUP].name.to_string();
+    let file = |members: &[&str]| {
+        let nodes = json!({"net/web": {}, "net/awaited": {}});
+        let settings = json!({"nodes": nodes, "groups": {&group: {"nodes": members}}});
+        v1::ApplyRequest { keep_restrictions: Some(true), ..request(settings, &[]) }
+    };
+    w.ok(remove_web());
+    for name in ["hidden", "web"] {
+        w.ok(update(1, json!({"name": name})));
+        w.apply_document(&file(&["net/web"]));
+        assert!(!has_web(&w), "as {name}");
+    }
+
+    // This file knows web, so the missing machine is another one.
+    w.apply_document(&file(&["net/awaited"]));
+    w.apply_document(&file(&["net/awaited", "net/web"]));
+    assert!(has_web(&w));
+}

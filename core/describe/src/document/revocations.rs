@@ -347,7 +347,10 @@ fn is_stated(
             settings.groups.get(identity).map_or(prunes(Section::Groups), |group| {
                 let Some(member) = field.strip_prefix('/') else { return false };
                 let is_user = planner.scratch.state.users.contains_key(&UserId::of(member));
-                if is_user { group.users.is_some() } else { group.nodes.is_some() }
+                match is_user {
+                    true => group.users.is_some(),
+                    false => states_membership(planner, settings, identity, NodeId::of(member)),
+                }
             })
         }
         Some(ResourceKind::Cvlan) => {
@@ -380,4 +383,23 @@ fn is_stated(
         Some(ResourceKind::Policy) => policy.is_some_and(|it| it.routers.is_some()),
         _ => false,
     }
+}
+
+/// A listed name that matches no node may be a removed member that has been renamed since, and can be renamed back. Such a list
+/// agrees only with the removal of a server that has an entry under its current name.
+fn states_membership(
+    planner: &Planner,
+    settings: &v1::Settings,
+    group: &str,
+    node: NodeId,
+) -> bool {
+    let Some(names) = settings.groups.get(group).and_then(|it| it.nodes.clone()) else {
+        return false;
+    };
+    let tenant = planner.tenant();
+    let is_member = tenant.group_find(group).is_some_and(|it| it.nodes.contains(&node));
+    let server = tenant.nodes.get(&node).filter(|it| it.owner.is_none());
+    is_member
+        || server.is_some_and(|it| settings.nodes.contains_key(&node_name(tenant, it)))
+        || !Vec::<String>::from(names).iter().any(|name| planner.absent_machines.contains(name))
 }
