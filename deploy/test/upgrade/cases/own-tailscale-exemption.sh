@@ -37,3 +37,18 @@ for rule in 'ip saddr 100.64.0.0/10 accept' "ip saddr $laptop return" 'iifname "
   esac
   eventually reaches laptop "$web"
 done
+
+# A partial exemption stays partial in any form: these open only SSH, so pings stay blocked.
+on web ip route del "$laptop" table 52
+on web nft "add chain ip filter ssh-only; add set ip filter admins { type ipv4_addr; elements = { $laptop }; }"
+for rule in 'iifname cvlan0 jump ssh-only' 'ip saddr @admins tcp dport 22 accept' 'iifname != eth0 tcp dport 22 accept'; do
+  use "$FROM"
+  start_machine web
+  on web nft "flush table ip filter; add rule ip filter ssh-only tcp dport 22 accept; add rule ip filter INPUT $rule
+    add rule ip filter INPUT jump ts-input; add rule ip filter ts-input iifname != tailscale0 ip saddr 100.64.0.0/10 drop"
+  eventually fails prints 'drops the others' cvlanctl node get web
+  use new
+  start_machine web
+  eventually prints 'drops the others' cvlanctl node get web
+  fails reaches laptop "$web"
+done

@@ -3,16 +3,17 @@
 use super::interfaces::interface_index;
 use super::netlink::Netlink;
 use super::nft::{self, FilterError};
+use super::tailscale_bypass::{Bypass, find_bypass};
 use crate::interfaces::{InterfaceKind, Interfaces};
 use crate::routing::RouteTarget;
 use crate::tailscale::{IPV4_RANGE, Tailnet, is_in_ranges};
 use ipnet::IpNet;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::io;
 use std::net::IpAddr;
 
 const ROUTING_TABLE: u32 = 52;
-const SIGNATURE_PREFIX: &str = "ip daddr != 0.0.";
+pub(super) const SIGNATURE_PREFIX: &str = "ip daddr != 0.0.";
 
 /// The client's device may have any name. It is the tunnel that has an address in Tailscale's ranges, and the routes of
 /// Tailscale's table.
@@ -74,31 +75,9 @@ impl InputChain {
         found.filter(|_| is_referenced).map(|(_, handle)| handle)
     }
 
-    /// Finds the host's own rules that name the CVLAN, and keep its packets from Tailscale's anti-spoofing rule.
-    /// A rule names the CVLAN by its interface, or by a source in its `range`.
+    /// Finds the host's own rules that keep the CVLAN's packets from Tailscale's anti-spoofing rule.
     pub fn bypass(&self, ifname: &str, range: Option<IpNet>) -> Option<Bypass> {
-        let chains = self.table.split("\tchain ").filter_map(|it| it.split_once(" {"));
-        let mut unvisited = BTreeMap::from_iter(chains);
-        let mut stack = vec![("", "jump INPUT")];
-        let mut bypass = None;
-        while let Some((chain, rule)) = stack.pop() {
-            if is_anti_spoofing(rule) {
-                return bypass;
-            }
-            // After a `return` from another chain, the packet still reaches Tailscale's.
-            let returned = rule.split_once(" return").filter(|_| chain == Self::NAME);
-            if let Some((matches, _)) = returned.or(rule.split_once(" accept"))
-                && !rule.contains(SIGNATURE_PREFIX)
-            {
-                bypass = bypass.max(classify_matches(matches, ifname, range));
-            }
-            if let Some(name) = jump_target(rule)
-                && let Some(rules) = unvisited.remove(name)
-            {
-                stack.extend(rules.lines().rev().map(|rule| (name, rule)));
-            }
-        }
-        None
+        find_bypass(&self.table, ifname, range)
     }
 
     /// A match that identifies the rules of the daemon with this UDP port. It excludes only a reserved address.
@@ -121,60 +100,10 @@ impl InputChain {
     }
 }
 
-/// How much of an interface's traffic the host's own rules accept.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Bypass {
-    Partial,
-    /// All packets from the CVLAN's range. That may leave out routed subnets and the replies of MagicDNS.
-    Range,
-    Whole,
-}
-
-/// Returns `None` unless the matches of a rule name the CVLAN.
-fn classify_matches(matches: &str, ifname: &str, range: Option<IpNet>) -> Option<Bypass> {
-    let matches = matches.replace("xt match \"comment\"", "").replace("ip saddr", "saddr");
-    let mut words = matches.split_whitespace();
-    let mut names_cvlan = false;
-    let mut bypass = Bypass::Whole;
-    while let Some(word) = words.next() {
-        match word {
-            "counter" => {}
-            "iifname" | "iif" => {
-                let name = words.next()?.trim_matches('"');
-                let prefix = name.strip_suffix('*');
-                if !prefix.map_or(name == ifname, |prefix| ifname.starts_with(prefix)) {
-                    return None;
-                }
-                names_cvlan = true;
-            }
-            "saddr" => match words.next().and_then(parse_prefix).zip(range) {
-                Some((source, range)) if source.contains(&range) => {
-                    names_cvlan = true;
-                    bypass = bypass.min(Bypass::Range);
-                }
-                other => {
-                    names_cvlan |= other.is_some_and(|(source, range)| range.contains(&source));
-                    bypass = Bypass::Partial;
-                }
-            },
-            _ => bypass = Bypass::Partial,
-        }
-    }
-    names_cvlan.then_some(bypass)
-}
-
-fn parse_prefix(text: &str) -> Option<IpNet> {
-    text.parse::<IpNet>().or_else(|_| text.parse::<IpAddr>().map(IpNet::from)).ok()
-}
-
-fn is_anti_spoofing(rule: &str) -> bool {
+pub(super) fn is_anti_spoofing(rule: &str) -> bool {
     rule.contains("iifname != ")
         && rule.contains(&format!("ip saddr {IPV4_RANGE} "))
         && rule.ends_with(" drop")
-}
-
-fn jump_target(rule: &str) -> Option<&str> {
-    rule.split_whitespace().skip_while(|word| !matches!(*word, "jump" | "goto")).nth(1)
 }
 
 #[cfg(test)]
@@ -202,43 +131,6 @@ mod tests {
             assert_eq!(chain.drop_rule(), expected);
             assert_eq!(chain.rules_with(&InputChain::signature(257)), [20, 22]);
             assert_eq!(InputChain { table: String::new(), ..chain }.drop_rule(), None);
-        }
-    }
-
-    #[test]
-    fn only_an_earlier_rule_that_names_the_cvlan_is_a_bypass() {
-        let range = parse_prefix("100.64.0.2/24");
-        for (input, first_rule, expected) in [
-            ("jump ts-input", "", None),
-            ("jump ts-input", r#"iifname "cvlan0" counter accept"#, Some(Bypass::Whole)),
-            ("jump ts-input", r#"iifname "cvlan0" ip daddr != 0.0.1.1 return"#, None),
-            ("jump ts-input", r#"iifname "cvlan*"  counter return"#, Some(Bypass::Whole)),
-            ("jump ts-input", r#"iif "cvlan0" tcp dport 22 return"#, Some(Bypass::Partial)),
-            ("jump ts-input", "ip saddr 100.64.0.0/24 return", Some(Bypass::Range)),
-            ("jump ts-input", "tcp dport 22 ip saddr 100.64.0.0/10 accept", Some(Bypass::Partial)),
-            ("jump ts-input", "ip saddr 100.64.0.7 accept", Some(Bypass::Partial)),
-            ("jump ts-input", "ip saddr 100.100.2.136 accept", None),
-            ("jump ts-input", r#"ip saddr 100.64.0.7 iifname "lo" accept"#, None),
-            ("jump ts-input", "udp dport 41641 accept", None),
-            ("jump fail2ban;jump ts-input", "", None),
-            (r#"iifname "cvlan0" tcp dport 22 accept;jump ts-input"#, "", Some(Bypass::Partial)),
-            (r#"iifname "cvlan01" accept;jump ts-input"#, "", None),
-            ("jump ufw;jump ts-input", "", Some(Bypass::Whole)),
-            ("jump ts-input;jump ufw", "", None),
-            ("jump ufw", "", None),
-        ] {
-            let own =
-                format!(r#"{first_rule};iifname != "tailscale0" ip saddr 100.64.0.0/10 drop"#);
-            let chains = [
-                ("ufw", r#"iifname "cvlan0" accept"#),
-                ("fail2ban", r#"iifname "cvlan0" return"#),
-                ("ts-input", own.as_str()),
-                ("INPUT", input),
-            ];
-            let chains = chains.map(|(name, rules)| format!("\tchain {name} {{;{rules}\n\t}}\n"));
-            let table = chains.concat().replace(';', "\n\t\t");
-            let chain = InputChain { listing: String::new(), table };
-            assert_eq!(chain.bypass("cvlan0", range), expected, "{}", chain.table);
         }
     }
 }

@@ -54,11 +54,14 @@ pub(super) fn warnings(networks: &Networks, firewall: &Firewall) -> Vec<Warning>
         );
         warnings.push(warning(detail, None));
     }
-    if *firewall == Firewall::PartlyOpen && networks.filtered_address().is_some() {
-        let detail = "rules in this host's firewall accept some of the CVLAN's IPv4 packets before \
+    if let (Firewall::PartlyOpen, Some(own)) = (firewall, networks.filtered_address()) {
+        let detail = format!(
+            "rules in this host's firewall may accept some of the CVLAN's IPv4 packets before \
              Tailscale's chain ts-input, which drops the others; move the accepting rules behind \
-             the jump to ts-input";
-        warnings.push(warning(detail.to_owned(), None));
+             the jump to ts-input, or accept all of {} on the CVLAN's interface before that jump",
+            own.trunc()
+        );
+        warnings.push(warning(detail, None));
     }
     warnings
 }
