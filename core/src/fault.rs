@@ -162,15 +162,15 @@ impl TenantState {
             ),
             (
                 others,
-                "It can reach a subnet router or a subnet only on ports that are allowed for the \
-                 subnet router and all its subnets.",
+                "Such a machine can reach a subnet router or a subnet only on ports that are \
+                 allowed for the subnet router and all its subnets.",
             ),
         ];
         let sentence = |(names, effect): (Vec<&str>, &str)| {
             let names = list_names(names);
             format!(
                 "the agent on {names} cannot distinguish subnets from their subnet router, so it \
-                 may block allowed traffic. {effect} Upgrade CVLAN there"
+                 may block allowed traffic. {effect} Upgrade CVLAN on {names}"
             )
         };
         effects.into_iter().filter(|(names, _)| !names.is_empty()).map(sentence).collect()

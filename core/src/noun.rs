@@ -89,5 +89,8 @@ pub(crate) trait Noun: Sized {
 
 /// The rejection of a command that runs other commands, as a step of a change set. Only [`crate::change`] decides those.
 pub(crate) fn not_nestable() -> Rejection {
-    Rejection::invalid("change_invalid", "this command cannot be a part of a change set")
+    Rejection::invalid(
+        "change_invalid",
+        "this command cannot be combined with other changes; send it as a separate request",
+    )
 }

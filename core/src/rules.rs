@@ -94,7 +94,8 @@ impl StateMachine for Rules {
             return Ok(event);
         }
         Err(unreadable(format!(
-            "event {} was written by a newer version, and this version does not support its kind",
+            "event {} was written by a newer version, and this version does not support its kind; \
+             upgrade this program",
             event.seq
         )))
     }

@@ -202,7 +202,8 @@ fn check_same_author(tenant: &TenantState, meta: &Meta) -> Result<(), Rejection>
     let is_foreign = |it: &&PendingChange| it.actor.as_ref().is_some_and(|it| it.id != author);
     let Some(joined) = tenant.pending_rules_change().filter(is_foreign) else { return Ok(()) };
     let detail = format!(
-        "change {} of another author edits the access rules; confirm it or roll it back first",
+        "change {} of another author edits the access rules, and is awaiting confirmation; \
+         confirm it or roll it back first",
         joined.id
     );
     Err(Rejection::conflict(RULES_PENDING, detail))

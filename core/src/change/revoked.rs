@@ -195,8 +195,8 @@ impl Outcome<'_> {
         });
         if new_identity.is_some_and(|it| revocation_of_identity(self.before, tenant, it).is_some())
         {
-            let detail = "this account belonged to a deleted user who was disabled, or whom a \
-                rule still restricts. To admit the account, an administrator can create the user \
+            let detail = "this account belonged to a deleted user who was disabled or is still \
+                restricted by a rule. To admit the account, an administrator can create the user \
                 again, and run `cvlanctl user link`";
             return Err(Rejection::unproven("user_disabled", detail));
         }

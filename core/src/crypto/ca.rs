@@ -110,7 +110,7 @@ pub(crate) fn replace(state: &State, event: &v1::CaReplaced) -> Result<Kind, Rej
         return Err(Rejection::conflict(
             "ca_replaced_already",
             "the certificate authority was already replaced and the former one is still trusted; \
-             retire it first with `cvlanctl cluster ca retire`",
+             retire the former one first with `cvlanctl cluster ca retire`",
         ));
     }
     let is_current =

@@ -294,7 +294,11 @@ impl Noun for ApiKeyCommand {
                     },
                 ] = facts.as_mut_slice()
                 else {
-                    return Err(Rejection::invalid("scope_invalid", "only a new key takes scopes"));
+                    return Err(Rejection::invalid(
+                        "scope_invalid",
+                        "scopes can be set only when an API key is created; create a new key with \
+                         these scopes",
+                    ));
                 };
                 created.scopes = parse_scopes(state, *tenant, scopes.clone())?.to_proto();
                 Ok(facts)

@@ -475,8 +475,8 @@ fn authenticate<'a>(
     if admission.expires_ms <= ctx.present_ms() {
         return Err(Rejection::unproven(
             "join_token_expired",
-            "this join token has expired; remove its member and create a new token with \
-             `cvlanctl cluster add`",
+            "this join token has expired; run `cvlanctl cluster remove NAME`, and create a new \
+             token with `cvlanctl cluster add`",
         ));
     }
     Ok(member)
@@ -590,7 +590,7 @@ pub fn rebuild(
             "member_rebuilt",
             format!(
                 "{name} is now member {now}, not {id}: this data directory is an outdated copy. \
-                 If there is no newer one, run `cvlanctl cluster remove {name}`, then `cvlanctl \
+                 If you have no newer copy, run `cvlanctl cluster remove {name}`, then `cvlanctl \
                  cluster add {name}`, and start with an empty --data-dir"
             ),
         ));
@@ -598,8 +598,8 @@ pub fn rebuild(
     if is_last(state, id) {
         return Err(Rejection::conflict(
             "last_member",
-            "this is the last joined cluster member, so no other member has its lost log; \
-             restore a backup",
+            "this is the last joined cluster member, so its lost log cannot be copied from \
+             another member; restore a backup",
         ));
     }
     Ok(Rebuild::Due(member.name.clone()))

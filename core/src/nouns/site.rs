@@ -46,9 +46,9 @@ pub const SITES_MAX: usize = 100;
 /// The gateway's IKE identity towards a site's router. The site's own identity is its id.
 pub const GATEWAY_IDENTITY: &str = "cvlan";
 /// VPP's IKEv2 has one pair of traffic selectors for a peer, and keeps only its newest child SA.
-const ONE_PREFIX: &str = "a site has one IPv4 prefix, because VPP's IKEv2 supports only one pair of \
-    traffic selectors; specify a prefix that covers all its networks, or run a machine there as a \
-    subnet router, which also routes IPv6";
+const ONE_PREFIX: &str = "a site has one IPv4 prefix, because VPP's IKEv2 supports only one pair \
+    of traffic selectors; specify a prefix that covers all its networks, or run a machine at the \
+    site as a subnet router, which also routes IPv6";
 /// Flap damping: a tunnel's state change is logged at most once in this interval.
 const FLAP_DAMPING_MS: u64 = 10_000;
 

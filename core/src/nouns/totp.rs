@@ -119,9 +119,10 @@ pub fn check_enrolment(user: &User) -> Result<(), Rejection> {
 fn acting_user<'s>(state: &'s State, meta: &Meta, id: UserId) -> Result<&'s User, Rejection> {
     let user = self_or_managed_user(state, meta, id)?;
     match &meta.actor {
-        Actor::User(own, _) if *own != id => {
-            Err(Rejection::forbidden("forbidden", "users can enrol and use only their own factor"))
-        }
+        Actor::User(own, _) if *own != id => Err(Rejection::forbidden(
+            "forbidden",
+            "users can enrol and use only their own second factor",
+        )),
         _ => Ok(user),
     }
 }

@@ -141,10 +141,16 @@ pub(crate) fn decide_terms<'r>(
     let (role, cvlan_id) = match (request.role.as_str(), request.cvlan.as_str()) {
         ("", "") => return Err(trust_invalid("a trust needs a role, or a CVLAN to join")),
         ("", _) if request.scopes.is_some() => {
-            return Err(trust_invalid("only a trust with a role has scopes"));
+            return Err(trust_invalid(
+                "only a trust with a role has scopes; specify a role instead of a CVLAN, or omit \
+                 the scopes",
+            ));
         }
         (_, "") if request.ephemeral() => {
-            return Err(trust_invalid("only a trust that joins a CVLAN can be ephemeral"));
+            return Err(trust_invalid(
+                "only a trust that joins a CVLAN can be ephemeral; specify a CVLAN instead of a \
+                 role, or omit `ephemeral`",
+            ));
         }
         (role, "") if request.tags.is_empty() => (role, String::new()),
         // The role allows the controller to create the token. The job never gets a session.
@@ -152,7 +158,12 @@ pub(crate) fn decide_terms<'r>(
             let cvlan = tenant_state.cvlan_find(cvlan).ok_or_else(cvlan_unknown)?;
             (Role::Member.as_str(), cvlan.record.id.text())
         }
-        _ => return Err(trust_invalid("a trust has either a role, or a CVLAN with tags")),
+        _ => {
+            return Err(trust_invalid(
+                "a trust has either a role, or a CVLAN with tags; omit the role, or omit the \
+                 CVLAN and the tags",
+            ));
+        }
     };
     let count = state.api_keys.of(tenant).filter(|key| key.trust.is_some()).count();
     check_limit("trusts", "tenant", count + 1, TRUSTS_MAX)?;
@@ -213,8 +224,8 @@ fn check_claims(request: &TrustCreateRequest) -> Result<(), Rejection> {
         }
         if UNSPECIFIC_CLAIMS.contains(&name.as_str()) {
             return Err(trust_invalid(format!(
-                "the controller checks {name} itself; name a claim that identifies the job, such \
-                 as sub"
+                "the controller checks {name} itself, so a trust cannot require that claim; name \
+                 a claim that identifies the job, such as sub"
             )));
         }
     }

@@ -440,7 +440,7 @@ impl Noun for UserCommand {
                 {
                     let detail = format!(
                         "provider {} sets this user's role at every login; change the user's \
-                         groups there",
+                         groups at the provider",
                         provider.name
                     );
                     return Err(Rejection::conflict("set_by_provider", detail));

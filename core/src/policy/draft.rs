@@ -147,9 +147,9 @@ impl Draft {
             return Ok(());
         }
         let detail = "the current policy has `routers: separate`, but the new rules do not set \
-            `routers`, and use neither subnet: nor internet. Their deny rules might therefore \
-            stop covering subnets. Add `routers: include-subnets` if a rule for a router should \
-            also cover its subnets, or else `routers: separate`";
+            `routers`, and use no `subnet:` or `internet` selector. Deny rules might therefore \
+            stop covering subnets. If a rule for a subnet router should also cover its subnets, \
+            add `routers: include-subnets`. Otherwise add `routers: separate`";
         Err(Rejection::conflict("policy_routers_missing", detail))
     }
 
@@ -503,7 +503,8 @@ impl<'r> RuleParser<'r> {
     ) -> Result<(), Rejection> {
         match self.current.complete(rule, request) {
             Some(name) if rule.effect == Effect::Deny => Err(invalid(format!(
-                "rule {name} is disabled, so this deny would block nothing; enable or delete that rule first, or specify `disabled`"
+                "rule {name} is disabled, and the new deny would inherit that, so this deny would \
+                 block nothing; enable or delete that rule first, or set `disabled` explicitly"
             ))),
             _ => Ok(()),
         }
@@ -610,8 +611,8 @@ impl<'r> RuleParser<'r> {
         for term in &selector.0 {
             match term {
                 Term::Internet if is_source => {
-                    return Err("internet is a destination: exit nodes accept no inbound \
-                         connections, so remove it from the sources"
+                    return Err("internet is a destination only, because exit nodes accept no \
+                        inbound connections; remove `internet` from the sources"
                         .to_owned());
                 }
                 Term::Subnet(name) if !self.subnets.contains_key(&**name) => {

@@ -36,8 +36,9 @@ impl Names<'_> {
         };
         if terms.iter().any(Term::is_external) && !terms.iter().all(is_joinable) {
             return Err(format!(
-                "{text:?} matches nothing: subnet: and internet match addresses, not machines; \
-                 join them only with cvlan:, or use a list"
+                "{text:?} matches nothing, because `subnet:` and `internet` match addresses, not \
+                 machines. Use `+` to join them only with `cvlan:`, and list other selectors \
+                 separately"
             ));
         }
         match terms.len() {

@@ -146,9 +146,8 @@ impl<'r> Replacement<'r> {
             && self.request.confirm_within_seconds == 0
             && self.before != self.after;
         let blocked = is_blocked.then(|| {
-            "another change is awaiting confirmation; until then, a change without a \
-             rollback timer is rejected, so add a timer, or confirm or roll back the pending \
-             change first"
+            "another change is awaiting confirmation, so this change would be rejected without a \
+             rollback timer; add a timer, or confirm or roll back the pending change first"
                 .to_owned()
         });
         [self.skipped(), stale, blocked].into_iter().flatten().collect()

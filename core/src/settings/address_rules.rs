@@ -45,8 +45,8 @@ pub(super) fn check_kept_addresses(
     let gains = find_gains(before, after, &moves, now_ms)?;
     let Some(gain) = gains.iter().find(|it| it.version == Version::Edited) else { return Ok(()) };
     let detail = format!(
-        "an earlier address or range cannot be restored, and the earlier rule {} {}; restore the \
-         address or range first, or edit the rules",
+        "an earlier address or range cannot be restored. Without it, the earlier rule {} {}. \
+         Restore the address or range first, or edit the rules",
         gain.rule,
         gain.effect()
     );
@@ -61,7 +61,8 @@ pub fn address_notes(before: &TenantState, after: &TenantState, now_ms: u64) -> 
     let mut moves = other_moves(before, after);
     moves.extend(vacancies(before, after));
     let describe = |gain: &Gain<'_>| {
-        let detail = format!("it {}; if that is not intended, {}", gain.effect(), gain.remedy());
+        let detail =
+            format!("this rule {}; if that is not intended, {}", gain.effect(), gain.remedy());
         rule_note(gain.kind, &gain.rule, OPENS_ACCESS, detail)
     };
     match find_gains(before, after, &moves, now_ms) {
@@ -194,7 +195,8 @@ fn find_gains<'m>(
     let mut search = Search::new(moves);
     let gains = search.gains(&address_rules(before, after, now_ms));
     if search.is_exhausted() {
-        let detail = "too many rules name addresses of these nodes to check the change; replace the addresses with names";
+        let detail = "the change cannot be checked, because too many rules select the affected \
+            nodes by address; replace the addresses in the rules with node:NAME or cvlan:NAME";
         return Err(Rejection::conflict("policy_too_complex", detail));
     }
     Ok(gains)

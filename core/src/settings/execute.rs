@@ -78,7 +78,10 @@ fn resolve_all<'a>(
     for item in items {
         let known = ResourceKind::parse(&item.kind).zip(Action::parse(&item.action));
         let (kind, action) = known.ok_or_else(|| {
-            let detail = format!("this version cannot {} a {}", item.action, item.kind);
+            let detail = format!(
+                "this controller's version cannot {} a {}; upgrade the controllers",
+                item.action, item.kind
+            );
             Rejection::invalid("change_invalid", detail)
         })?;
         let mut current = if kind.is_policy() {
@@ -119,8 +122,8 @@ fn resolve_all<'a>(
         steps.extend(step);
     }
     if is_policy_blocked {
-        let detail = "it is not reverted, because a later change edited another part of the \
-            policy that the same command set, and one command's rules are reverted only together";
+        let detail = "this part of the policy is not reverted. A command's policy edits are \
+            reverted only together, and a later change has modified one of them";
         let blocked = steps.extract_if(.., |step: &mut Step<'_>| step.kind.is_policy());
         notes.extend(blocked.map(|step| note(step.item, "", "changed_since", detail)));
     }

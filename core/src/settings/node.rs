@@ -79,14 +79,18 @@ pub(super) fn create_node(
         exit::check_gateway(state, tenant, device.cvlan)?;
     }
     if created.enrolment.is_some() {
-        let detail = "its agent stopped when the node was deleted; start cvlan-ctrl on the machine";
+        let detail = "the machine's agent stopped when the node was deleted; start cvlan-ctrl on \
+            the machine";
         notes.push(note(step.item, "", "restart_agent", detail));
     }
 
     if let Some(app) = &created.app {
         let detail = match app.logged_out {
-            true => "its key is no longer valid; log in again in the Tailscale app",
-            false => "if its Tailscale app does not reconnect, restart it or log in again",
+            true => "the restored node's key is no longer valid; log in again in the Tailscale app",
+            false => {
+                "if the restored node's Tailscale app does not reconnect, restart the app or log \
+                 in again"
+            }
         };
         notes.push(note(step.item, "", "restart_agent", detail));
     }
@@ -139,7 +143,11 @@ fn claim_addresses(
             text.clone_into(assigned);
             return None;
         }
-        let remedy = if target.text("key").is_empty() { "" } else { " and needs a new file" };
+        let remedy = if target.text("key").is_empty() {
+            ""
+        } else {
+            " and needs a new file from `cvlanctl node config`"
+        };
         Some((field, format!("{text} is not available, so the node gets {assigned}{remedy}")))
     };
     let (pool4, pool6) = Pools::parts(tenant, cvlan, context);
@@ -170,21 +178,24 @@ pub(super) fn update_node(
 ) -> Result<(), Rejection> {
     let (id, target) = (NodeId::of(&step.item.id), step.target());
     if step.change("replacedByToken").is_some() {
-        let detail = "a revert cannot bring back a machine that another has replaced; enrol the \
-            earlier machine with a token from `cvlanctl token create --node NAME`";
+        let detail = "a revert cannot bring back a machine that was replaced by another machine; \
+            enrol the earlier machine with a token from `cvlanctl token create --node NAME`";
         return Err(Rejection::conflict("not_restorable", detail));
     }
     if step.change("ephemeral").is_some() {
-        let detail = "a permanent node never becomes ephemeral";
+        let detail = "a permanent node cannot become ephemeral again; if the node is no longer \
+            needed, run `cvlanctl node delete`";
         return Err(Rejection::conflict("not_restorable", detail));
     }
     if step.change("awaitsApproval").is_some() {
-        let detail = "an approval is not reverted; use `cvlanctl node disable` or `node approve`";
+        let detail = "a node's approval is not reverted; cut the node off with `cvlanctl node \
+            disable`, or admit it with `cvlanctl node approve`";
         return Err(Rejection::conflict("not_restorable", detail));
     }
     // Another owner could lift a cut-off or an expiry.
     if step.change("owner").is_some() {
-        let detail = "a node's owner is not restored; use `cvlanctl node update --owner`";
+        let detail = "a node's owner is not restored; to change the owner, run `cvlanctl node \
+            update NAME --owner USER`";
         return Err(Rejection::conflict("not_restorable", detail));
     }
     if let Some(key) = step.new_text("key") {

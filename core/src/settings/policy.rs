@@ -41,7 +41,10 @@ pub(super) fn write_policy(writer: &mut Writer, steps: &[Step<'_>]) -> Result<()
         // The caller has run the policy's tests on the result of the whole change set.
         let command = PolicyCommand::Change { tenant, tested: Seq(u64::MAX), change };
         writer.scratch.run(Command::Policy(command)).map_err(|rejection| match rejection.code {
-            EDITED => conflict("the policy refers to a group or subnet that does not exist"),
+            EDITED => conflict(
+                "the resulting policy refers to a group or subnet that does not exist; create or \
+                 restore that group or subnet first",
+            ),
             _ => rejection,
         })?;
     }
@@ -102,7 +105,8 @@ fn expiry_note(step: &Step<'_>) -> ChangeNote {
         step.item,
         "until",
         "rule_expired",
-        "the rule has expired since, so it has no effect; add it again if it is still needed",
+        "the rule has expired in the meantime, so it has no effect; add it again with a later \
+         `until` if it is still needed",
     )
 }
 
@@ -184,7 +188,8 @@ fn edit_definitions(
                     step.item,
                     "",
                     IN_USE,
-                    "it is not deleted, because a newer rule or test refers to it",
+                    "it is not deleted, because a newer rule or test refers to it; to delete it, \
+                     first remove that reference",
                 ));
             }
             (ResourceKind::Service, Action::Delete) => {
@@ -228,7 +233,10 @@ fn check_services(policy: &Policy, now_ms: u64) -> Result<(), Rejection> {
     let rules = policy.unexpired(now_ms).flat_map(|rule| &rule.ports);
     let mut ports = rules.chain(policy.tests.iter().flat_map(|test| &test.ports));
     match ports.find(|name| !policy.services.contains_key(*name) && Ports::parse(name).is_err()) {
-        Some(name) => Err(conflict(format!("service {name} does not exist"))),
+        Some(name) => Err(conflict(format!(
+            "service {name} does not exist, but a rule or test uses it; add the service to the \
+             policy first"
+        ))),
         None => Ok(()),
     }
 }

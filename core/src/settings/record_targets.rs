@@ -97,8 +97,8 @@ pub fn check_later_target_removals(
                 && !is_target(current, record.cvlan, &record.name, &id)
             {
                 let detail = format!(
-                    "this plan lets {} obtain certificates for {}, but a later command ({}) removed that target. \
-                     Nothing was applied; plan again",
+                    "this plan lets {} obtain certificates for {}, but a later command ({}) \
+                     removed that node from the DNS record. Nothing was applied; plan again",
                     node.name,
                     record.name.labels(),
                     edit.origin(false)

@@ -143,7 +143,9 @@ fn judge(change: &ResourceChange, scope: RevertScope, deletes_cvlan: bool) -> In
         Some((K::Route, _)) if is_tenant && awaits_approval => Inclusion::Ignore,
         Some((K::Node, Action::Delete)) if is_tenant && field(change, "key").is_none() => {
             Inclusion::Keep(
-                "this machine enrolled later, but reverting a whole tenant never deletes a machine; use `cvlanctl node delete`",
+                "this machine enrolled after the state that you revert to. It stays, because \
+                 reverting a whole tenant never deletes a machine; to delete it, use `cvlanctl \
+                 node delete`",
             )
         }
         Some((_, Action::Delete)) if !prune => Inclusion::Keep(
@@ -209,7 +211,8 @@ pub fn plan_revert(
                 }
             }
             Some((ResourceKind::Gateway, Action::Create)) => {
-                let detail = "the gateway gets a new key, so its devices need new WireGuard files";
+                let detail = "the gateway gets a new key, so its devices need new WireGuard \
+                    files; issue them with `cvlanctl node config`";
                 notes.push(note(item, "", "new_key", detail));
             }
             _ => {}

@@ -367,24 +367,28 @@ pub(super) fn describe(
         }
         EntryKind::UserDisabled if entry.is_from_provider() => (
             "the identity provider has disabled this user, so the user stays disabled",
-            "the user is enabled again, although the identity provider has disabled the user",
+            "this change enables a user that the identity provider has disabled",
         ),
         EntryKind::Disabled | EntryKind::UserDisabled => {
             ("it stays disabled", "it was disabled, and is enabled again")
         }
-        EntryKind::KeyReplaced => {
-            ("it keeps its new key", "its old key, which had been replaced, works again")
-        }
+        EntryKind::KeyReplaced => (
+            "the device keeps its new key",
+            "this change makes the device's old, replaced key work again",
+        ),
         EntryKind::Lost => (
-            "it was lost or stolen, so it stays deleted",
+            "the node was lost or stolen, so it stays deleted",
             "the node is restored, although it was reported lost or stolen",
         ),
-        EntryKind::Owned => {
-            ("it belonged to a user, so it stays deleted", "it is created without its last owner")
-        }
-        EntryKind::Demoted => {
-            ("it keeps its lower role", "the user was demoted, and gets the higher role back")
-        }
+        EntryKind::Owned => (
+            "the node belonged to a user, and would be created without that owner, so it stays \
+             deleted",
+            "the node is created without its last owner",
+        ),
+        EntryKind::Demoted => (
+            "the user was demoted, and keeps the lower role",
+            "the user was demoted, and gets the higher role back",
+        ),
         EntryKind::Edited
             if *part == Part::Whole
                 && item.action == Action::Create.as_str()
@@ -392,7 +396,8 @@ pub(super) fn describe(
         {
             (
                 "it stays deleted",
-                "it is created again without a restriction that a command had added, which may give access",
+                "this change recreates the resource without a restriction that an earlier command \
+                 had added, which may give access",
             )
         }
         _ => describe_edit(item, part),
@@ -429,16 +434,18 @@ fn describe_edit(item: &ResourceChange, part: &Part) -> (&'static str, &'static 
             "this change removes a target that an earlier command added to this DNS record",
         ),
         (Part::Member { field, .. }, _) if field == TARGETS => (
-            "a target that an earlier command removed from this DNS record stays out, \
-             because it could obtain certificates",
+            "an earlier command removed a target from this DNS record. The target is not added \
+             again, because it could then obtain certificates",
             "a target that an earlier command removed from this DNS record is added again, \
              and can obtain certificates",
         ),
-        (Part::Member { member, .. }, _) if is_added(member) => {
-            ("removed MEMBERS stay out", "MEMBERS that a command removed are added again")
-        }
+        (Part::Member { member, .. }, _) if is_added(member) => (
+            "MEMBERS that an earlier command removed are not added again",
+            "MEMBERS that a command removed are added again",
+        ),
         (Part::Member { .. }, _) => (
-            "MEMBERS that a command added stay, because removing them could give access",
+            "MEMBERS that an earlier command added are kept, because removing them could give \
+             access",
             "MEMBERS that a command added are removed, which may give access",
         ),
         (Part::Field(_), _) => (
@@ -449,11 +456,13 @@ fn describe_edit(item: &ResourceChange, part: &Part) -> (&'static str, &'static 
             ("it stays deleted", "an earlier command deleted it, and this change creates it again")
         }
         (Part::Whole, Some(Action::Delete)) => (
-            "it is not deleted, because an earlier command used it to restrict access",
-            "an earlier command used it to restrict access, and this change deletes it",
+            "this resource is not deleted, because an earlier command used it to restrict access",
+            "this change deletes a resource that an earlier command used to restrict access, so \
+             access may widen",
         ),
         (Part::Whole, _) => (
-            "it is not changed, because that would undo a restriction from an earlier command",
+            "this resource is not changed, because that would undo a restriction from an earlier \
+             command",
             "an earlier command edited it, and this change overwrites that edit, which may give access",
         ),
     }

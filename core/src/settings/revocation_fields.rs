@@ -182,8 +182,8 @@ pub(super) fn revocation_facts(
         // Only a change of the status or role adds the first revocation, or removes the last.
         let is_replacement = !change.before.is_empty() && !change.after.is_empty();
         if is_replacement || subtract(&field.events(state, tenant, id), &change.before).is_empty() {
-            let detail = "another change has added or undone one of its revocations in the \
-                meantime; `cvlanctl history` shows that change";
+            let detail = "another change has added or undone a revocation of this node or user \
+                in the meantime; `cvlanctl history` shows that change";
             return Err(Rejection::conflict("change_conflict", detail));
         }
         if !change.after.is_empty() {

@@ -178,11 +178,19 @@ pub(super) fn label(item: &ResourceChange) -> String {
 pub(super) fn not_restorable(kind: ResourceKind) -> Rejection {
     let noun = kind.resource().title;
     let detail = match kind {
-        ResourceKind::Tenant => "a tenant is not restored or deleted by a revert".to_owned(),
+        ResourceKind::Tenant => "a tenant is not restored or deleted by a revert; use `cvlanctl \
+            tenant create` or `cvlanctl tenant delete`"
+            .to_owned(),
         _ if kind.resource().is_read_only => {
-            format!("the {noun} is not restored; `cvlanctl diff` shows its earlier settings")
+            format!(
+                "a revert cannot restore the {noun}; `cvlanctl diff` shows the earlier settings, \
+                 which you can set again by hand"
+            )
         }
-        _ => format!("a deleted {noun} has a secret, so it is not restored; create a new one"),
+        _ => format!(
+            "a deleted {noun} is not restored, because its secret cannot be recovered; create a \
+             new one"
+        ),
     };
     Rejection::conflict("not_restorable", detail)
 }

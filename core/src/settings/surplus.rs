@@ -97,7 +97,8 @@ impl Surplus {
         let cause = match self.edits.iter().all(|it| self.compared.contains(it)) {
             true => "That version still allows other access that your change removes",
             false => {
-                "The kept version allows access that your change does not, and the command is too old to check whether it added that access"
+                "That version allows access that your change does not. The command is too old to \
+                 check where this access came from"
             }
         };
         let detail = format!(

@@ -55,7 +55,7 @@ impl Status {
                 format!("enable the user, or run `cvlanctl node update {name} --owner USER`"),
             ),
             Self::AppsOff => (
-                "is an app in a CVLAN that accepts none",
+                "is an app in a CVLAN that has apps turned off",
                 "run `cvlanctl cvlan update CVLAN --apps on`".to_owned(),
             ),
             Self::PendingApproval => {

@@ -109,8 +109,8 @@ fn check_confirmations(
     }
     let detail = format!(
         "the help desk reset a user's password, and could have added these machines in that \
-         user's name: {}. Leave them out of this change, and enable each separately once its user \
-         confirms owning it",
+         user's name: {}. Leave the machines out of this change. Enable each one separately after \
+         the user confirms owning it",
         list(unnamed)
     );
     Err(Rejection::conflict("password_known", detail))
@@ -135,9 +135,9 @@ fn check_state(before: &State, after: &State, id: TenantId, now_ms: u64) -> Resu
 
     let detail = format!(
         "this change would give more rights to accounts or machines that the help desk could \
-         control, because it has reset a password: {}. As a tenantadmin, first set a new password \
-         for each user, or disable the user. Disable each machine, and enable it again if it is \
-         the user's",
+         control, because the help desk has reset a password: {}. As a tenantadmin, first set a \
+         new password for each user, or disable the user. Disable each machine, and enable it \
+         again only if the user confirms owning it",
         list(found)
     );
     Err(Rejection::conflict("password_known", detail))

@@ -47,9 +47,9 @@ impl Limits<'_> {
             // Only a scheduled expiry is announced. With `--key-expiry now`, an administrator demands a new login.
             NodeAction::Renew if key.is_expired && !key.is_expiry_announced => {
                 let detail = format!(
-                    "the key of {name} was expired by a command, or while the machine was \
-                     cut off, so the help desk cannot renew it; its owner can log in and \
-                     renew it"
+                    "the key of {name} was expired by a command, or while the machine was cut \
+                     off, so the help desk cannot renew it; the machine's owner can log in and \
+                     renew the key"
                 );
                 Err(Rejection::forbidden("forbidden", detail))
             }
@@ -101,7 +101,8 @@ impl Limits<'_> {
 fn check_own_revocations(name: &str, in_force: &[Arc<Entry>]) -> Result<(), Rejection> {
     match in_force.iter().find(|it| it.author_role() != Some(Role::Helpdesk)) {
         Some(other) => refuse(format!(
-            "enable {name}, because it may enable only what the help desk has disabled, and cannot undo {}",
+            "enable {name}, because this role may enable only what the help desk has disabled, \
+             and cannot undo {}",
             other.origin(true)
         )),
         None => Ok(()),

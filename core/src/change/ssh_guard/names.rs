@@ -29,8 +29,8 @@ pub(super) fn find_rename(transition: &TenantTransition<'_>, author: Author) -> 
         };
         let rule = transition.ssh_clauses().find(|it| it.pairs.terms().any(refers))?.name;
         Some(format!(
-            "renaming {name} would let another resource take that name, on which SSH rule {rule} \
-             depends"
+            "renaming {name} would let another resource take the old name, and SSH rule {rule} \
+             depends on that name"
         ))
     })
 }

@@ -124,8 +124,9 @@ impl Takeover<'_> {
             false => tenant.nodes.is_empty() && tenant.rules().is_none(),
         };
         if !is_available {
-            let detail = "this tenant has other nodes or access rules, and the imported policy covers a whole tenant; \
-                          create one with `cvlanctl tenant create`";
+            let detail = "this tenant has other nodes or access rules, and the imported policy \
+                covers a whole tenant; import into a new tenant, which you create with `cvlanctl \
+                tenant create`";
             return Err(Rejection::conflict("tenant_not_empty", detail));
         }
         if let Some(name) = tenant.cvlans.get(&self.cvlan).map(|cvlan| cvlan.record.name.clone()) {
@@ -154,8 +155,9 @@ impl Takeover<'_> {
         let name = crate::name::plural(request.rules.len(), "rule");
         let change = self.policy_change(request);
         if self.is_repeat {
-            let differs = "the imported policy differs from the tenant's policy, and only the first \
-                 takeover sets the policy; to change it, use `cvlanctl policy apply`";
+            let differs = "the imported policy differs from the tenant's policy, and only the \
+                first takeover sets the policy; to change the tenant's policy, use `cvlanctl \
+                policy apply`";
             match change {
                 Ok(None) => self.note(KEPT, "policy", &name, ""),
                 Ok(Some(_)) | Err(_) => self.note(SKIPPED, "policy", &name, differs),

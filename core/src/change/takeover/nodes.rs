@@ -102,7 +102,10 @@ impl Takeover<'_> {
         }
         // The ledger does not record the deletion of an ephemeral node.
         if self.is_repeat && node.ephemeral {
-            return Err(invalid("a repeated takeover adds no ephemeral node"));
+            return Err(invalid(
+                "a repeated takeover adds no ephemeral node; register the node again with a \
+                 token",
+            ));
         }
 
         // The checks of the whole command would refuse every node for the sake of this one.

@@ -117,8 +117,9 @@ impl Takeover<'_> {
                 id,
                 tokens: Vec::new(),
             }))?;
-            return Ok("disabled, because this account belonged to a deleted user here who was \
-                disabled, or whom a rule still restricts"
+            return Ok("disabled, because this account belonged to a deleted user of this tenant \
+                who was disabled or is still restricted by a rule; to admit the user, run \
+                `cvlanctl user enable`"
                 .to_owned());
         }
 

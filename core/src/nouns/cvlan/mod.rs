@@ -378,7 +378,7 @@ fn check_app_addresses(
         let mut addresses = [IpAddr::V4(node.ipv4)].into_iter().chain(node.ipv6.map(IpAddr::V6));
         if let Some(address) = addresses.find(|it| app_range::is_reserved(*it) && is_kept(it)) {
             let detail = format!(
-                "Tailscale apps use {address} for themselves; give {} another address first",
+                "Tailscale apps use {address} for themselves; give node {} another address first",
                 node.name
             );
             return Err(Rejection::conflict("address_unavailable", detail));
@@ -482,15 +482,19 @@ fn permit_host_routes(
     if routes.all(|(route, _)| tenant.sites.values().any(|site| site.route == route.id)) {
         return Ok(());
     }
-    permit(state, &meta.actor, Permission::ClusterWrite, TenantId::default()).map(drop).map_err(|rejection| {
-        let detail = "the gateway has a route to a network of the vrouter's host, so only a superadmin may change the range";
-        Rejection::forbidden(rejection.code, detail)
-    })
+    permit(state, &meta.actor, Permission::ClusterWrite, TenantId::default()).map(drop).map_err(
+        |rejection| {
+            let detail = "this CVLAN's gateway routes a local network of its vrouter, so only a \
+            superadmin may change the range";
+            Rejection::forbidden(rejection.code, detail)
+        },
+    )
 }
 
 fn renumbering_unconfirmed(cvlan: &Cvlan) -> Rejection {
     let detail = format!(
-        "the new ranges do not contain {}, so nodes would lose their addresses; review the plan, and set `renumber`",
+        "the new ranges do not contain {}, so nodes would lose their addresses; review the plan, \
+         and repeat the request with `renumber` set to true",
         cvlan.ranges().join(" and ")
     );
     Rejection::conflict("renumbering_unconfirmed", detail)

@@ -257,7 +257,7 @@ fn add_gateway(
         let (vrouter, cvlan) = (&gateway.active, &gateway.cvlan);
         let detail = format!(
             "vrouter {vrouter} has not started the gateway of CVLAN {cvlan}; check that vrouterd \
-             is running there"
+             is running on that vrouter"
         );
         return Err(Rejection::conflict("gateway_not_ready", detail));
     }

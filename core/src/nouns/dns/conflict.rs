@@ -40,7 +40,8 @@ impl TenantState {
         let cause = if self.has_record(cvlan, label) {
             "already exists in this CVLAN; choose another name, or delete the record"
         } else if self.would_restore_record(cvlan, label) {
-            "returns if its deletion is rolled back; choose another name, or confirm that change"
+            "would be restored if its pending deletion is rolled back; choose another name, or \
+             first confirm the deletion with `cvlanctl change confirm`"
         } else {
             return Ok(());
         };

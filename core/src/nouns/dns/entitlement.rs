@@ -37,9 +37,9 @@ impl TenantState {
         }
         let Node { name, id, .. } = node;
         let detail = format!(
-            "this record lets its targets obtain certificates, but the machine {name} chose \
-             its own name, and could be posing as the known server of that name; if it is \
-             the right machine, first run `cvlanctl node approve {id}`"
+            "this record would let the machine {name} obtain certificates. That machine chose its \
+             own name, so it could be posing as another server. If it is the right machine, first \
+             run `cvlanctl node approve {id}`"
         );
         Err(Rejection::conflict("name_unaccepted", detail).at_field("to"))
     }
@@ -133,9 +133,9 @@ impl NameEntry {
         }
         (!names.is_empty()).then(|| {
             format!(
-                "the targets of {} can obtain certificates that also cover the records of \
-                 other nodes: {list}; if that is not intended, give those records names \
-                 outside this record's domain",
+                "the targets of {} can obtain certificates that also cover the records of other \
+                 nodes: {list}. If that is not intended, move the listed records out of this \
+                 record's domain",
                 self.name.labels()
             )
         })
@@ -148,7 +148,8 @@ impl NameEntry {
             IpAddr::V6(address) => ranges.ipv6.is_some_and(|range| range.contains(address)),
         })?;
         Some(format!(
-            "the target {address} of {} obtains no certificate, because it is an address; specify the node by its name",
+            "the target {address} of {} obtains no certificate, because it is an address; if the \
+             node needs a certificate, specify the node by its name",
             self.name.labels()
         ))
     }
@@ -159,9 +160,9 @@ impl NameEntry {
         let app = apps.find(|node| tenant.app_public_name(node).is_some_and(|it| it == name))?;
         let cvlan = &tenant.cvlans.get(&self.cvlan)?.record.name;
         Some(format!(
-            "the app {} takes {name} as its own name for `tailscale serve`; on that app, \
-             refer to other nodes by full names such as NODE.{cvlan}.{DOMAIN} in \
-             `--exit-node` and in userspace mode",
+            "the app {} takes {name} as its own name for `tailscale serve`, and then knows its \
+             peers only by their full names. Use names such as NODE.{cvlan}.{DOMAIN} in the app's \
+             `--exit-node`, and with its SOCKS or HTTP proxy",
             app.name
         ))
     }

@@ -153,7 +153,8 @@ impl DnsName {
         let name = normalize(text, NameKind::Domain)?;
         if zones(tenant, &cvlan.name).iter().any(|zone| strip_zone(&name, zone).is_some()) {
             return Err(reserved(format!(
-                "{name} is in the CVLAN's own zone, which is never forwarded; add records there with `cvlanctl name add`"
+                "{name} is in the CVLAN's own zone, which is never forwarded; add records to that \
+                 zone with `cvlanctl name add`"
             )));
         }
         absolute(text, name, NameKind::Domain)

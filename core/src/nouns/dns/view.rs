@@ -138,9 +138,9 @@ impl NameEntry {
         // The public zone has no other names to hide.
         (!is_routed && tenant.certificate_name(self).is_none()).then(|| {
             format!(
-                "on apps, this record hides all names below {name}, and that name's other \
-                 record types, such as MX; to let apps resolve them, run `cvlanctl domain \
-                 add {name} --servers ADDRESS`"
+                "on apps, this record hides all names below {name}, and other record types of \
+                 {name}, such as MX. If apps need to resolve these, run `cvlanctl domain add \
+                 {name} --servers ADDRESS`"
             )
         })
     }

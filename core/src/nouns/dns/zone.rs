@@ -69,7 +69,8 @@ fn check_resolvable(name_servers: &[String], zone: &str) -> Result<(), Rejection
         return Ok(());
     };
     let detail = format!(
-        "the name server {server} would be inside the zone {zone}, where no name has a public address; make the zone a subdomain that does not contain it"
+        "the name server {server} would be inside the zone {zone}, where no name has a public \
+         address; make the zone a subdomain that does not contain {server}"
     );
     Err(conflict("nameServers", detail))
 }

@@ -247,7 +247,8 @@ pub(crate) fn set(
     };
     if !gateway.can_be_hosted_by(stays.id) {
         let detail = format!(
-            "vrouter {} does not have the gateway's private key yet; wait until it is ready",
+            "vrouter {} does not have the gateway's private key yet; try again once that vrouter \
+             is ready",
             stays.name
         );
         return Err(Rejection::conflict("gateway_key_missing", detail));
@@ -257,9 +258,9 @@ pub(crate) fn set(
         check_vrouter(tenant_state, gateway, vrouter)?;
         if state.hosted.contains_key(&(vrouter.id, gateway.number)) {
             let detail = format!(
-                "UDP port {} of vrouter {} is used by another gateway. This gateway needs that \
-                 port, because its offset from the --endpoint port must be equal on both \
-                 vrouters; choose a vrouter with fewer gateways",
+                "UDP port {} of vrouter {} is used by another gateway. A gateway's port must have \
+                 the same offset from the --endpoint port on both vrouters, so no other port will \
+                 do; choose a vrouter with fewer gateways",
                 vrouter.endpoint(gateway.number).rsplit(':').next().unwrap_or_default(),
                 vrouter.name
             );

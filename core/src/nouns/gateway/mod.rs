@@ -283,9 +283,10 @@ fn key(
         }
         let name = &cvlan.record.name;
         let detail = format!(
-            "the gateway of CVLAN {name} has a different key, which is in its devices' \
-             configuration files; restore the vrouter's state directory, or remove the gateway, \
-             set it again and issue a new file to each device"
+            "the gateway of CVLAN {name} has a different key than this vrouter, and its devices \
+             accept only the gateway's key. Restore the vrouter's state directory. Otherwise run \
+             `cvlanctl gateway unset` and `cvlanctl gateway set`, and issue a new file to each \
+             device"
         );
         return Err(Rejection::conflict("gateway_other_key", detail));
     }

@@ -24,8 +24,8 @@ impl Gateway {
 pub fn offline_vpp_warning(vrouter: &str) -> String {
     format!(
         "vrouter {vrouter} is offline, and its VPP may still forward traffic with its last \
-         configuration, even for nodes that were revoked since; reconnect its vrouterd, or stop \
-         its VPP"
+         configuration, even for nodes that were revoked in the meantime; reconnect its vrouterd, \
+         or stop its VPP"
     )
 }
 

@@ -96,8 +96,8 @@ impl Gateway {
             "" => return None,
             VROUTER_DRAINING => {
                 format!(
-                    "vrouter {name} is draining and will not take over any gateway; stop \
-                     draining it"
+                    "vrouter {name} is draining and will not take over any gateway; stop draining \
+                     it with `cvlanctl vrouter drain {name} --off`"
                 )
             }
             VROUTER_OFFLINE => format!(

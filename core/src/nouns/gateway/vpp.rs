@@ -82,8 +82,9 @@ pub(crate) fn check_forwarding_options(options: ForwardingOptions) -> Result<(),
         return Err(Rejection::invalid("masquerade_invalid", detail));
     }
     if options.inbound == Some(false) {
-        let detail = "VPP allows connections in both directions; allow inbound connections for this \
-             route, and restrict this network's hosts with access rules";
+        let detail = "a gateway's route cannot be outbound only, because VPP allows connections \
+            in both directions; allow inbound connections for this route, and restrict the \
+            subnet's hosts with access rules";
         return Err(Rejection::invalid("inbound_invalid", detail));
     }
     Ok(())

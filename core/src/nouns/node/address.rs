@@ -58,7 +58,8 @@ impl TenantState {
             {
                 let name = &app.name;
                 let detail = format!(
-                    "a gateway needs {address}, which {name} has; move it with `cvlanctl node update {name} --address ADDRESS`"
+                    "a gateway needs {address}, which {name} has; give that node another address \
+                     with `cvlanctl node update {name} --address ADDRESS`"
                 );
                 return Err(Rejection::conflict("address_unavailable", detail));
             }
@@ -365,8 +366,11 @@ fn move_node(
     if node.reached != Reached::AsGateway {
         pools.claim_address(ctx, address)?;
     } else if !pools.is_for_gateway(address) {
-        let detail =
-            format!("{} is the gateway, which has the first address of its CVLAN", node.name);
+        let detail = format!(
+            "{} is the gateway, which always has the first address of its CVLAN; you cannot \
+             change that address",
+            node.name
+        );
         return Err(Rejection::conflict("node_is_gateway", detail));
     }
     let (node_id, address) = (node.id.text(), address.to_string());

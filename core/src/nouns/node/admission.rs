@@ -164,7 +164,10 @@ fn authorization_of(
         return Err(invalid("this token is for another machine; run `cvlancli join` on this one"));
     }
     let owner = Owner::new(state, tenant, UserId::of(&bound.user_id)).map_err(|_| {
-        invalid("the user of this token may no longer add nodes; ask an administrator")
+        invalid(
+            "the user for whom this token was issued may no longer add nodes; ask an \
+             administrator",
+        )
     })?;
     let key_expires_ms = bound.key_expires_at.as_ref().map_or(0, timestamp_ms);
     Ok(Some(owner.admit(ctx, (&cvlan.id.text(), &token.tags), key_expires_ms)?.1))

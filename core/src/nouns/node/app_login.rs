@@ -118,7 +118,8 @@ impl AppLogin {
             return Err(apps_off());
         }
         if !token.admits_apps() {
-            let detail = "this token is for one machine that runs cvlan-ctrl; ask for a new token";
+            let detail = "this token is for one machine that runs cvlan-ctrl, so a Tailscale app \
+                cannot use it; ask for a new token";
             return Err(Rejection::unproven("token_invalid", detail));
         }
         admission::check_uses(token)?;

@@ -133,7 +133,7 @@ pub(super) fn renew_for_owner(
         return Err(Rejection::conflict("app_logged_out", detail));
     }
     let Some(current_ms) = node.details.authorization().key_expires_ms else {
-        let detail = format!("the key of {name} has no expiry date, so it cannot be renewed");
+        let detail = format!("the key of {name} has no expiry date, so it needs no renewal");
         return Err(Rejection::conflict("key_expiry_invalid", detail));
     };
 
@@ -153,7 +153,8 @@ pub(super) fn change_expiry(node: &Node, expiry: &str) -> Result<Option<Kind>, R
         "now" if node.owner.is_none() && !node.is_app() => {
             let name = &node.name;
             let detail = format!(
-                "{name} has no owner who could renew its key; cut it off with `cvlanctl node disable {name}`"
+                "{name} has no owner who could renew its key, so the key cannot be expired; to \
+                 cut the node off, run `cvlanctl node disable {name}`"
             );
             Err(Rejection::conflict("key_expiry_invalid", detail))
         }

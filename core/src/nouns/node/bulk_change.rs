@@ -31,7 +31,11 @@ pub fn check_bulk_change(level: u32, request: &v1::NodeBulkChangeRequest) -> Res
     if *lost == Some(true) {
         level_needed(level, LEVEL_9)?;
         if !delete {
-            return Err(Rejection::invalid("change_invalid", "`lost` needs `delete`"));
+            return Err(Rejection::invalid(
+                "change_invalid",
+                "a node can be reported as lost only when it is deleted; set `delete` together \
+                 with `lost`",
+            ));
         }
     }
     if !(1..=NODES_CHANGED_MAX).contains(&nodes.len()) {
@@ -41,8 +45,8 @@ pub fn check_bulk_change(level: u32, request: &v1::NodeBulkChangeRequest) -> Res
     let has_tags = !add_tags.is_empty() || !remove_tags.is_empty();
     let changes = has_tags || status.is_some() || upgrade_to.is_some();
     if [changes, approves, *delete].into_iter().filter(|it| *it).count() != 1 {
-        let detail = "specify either tags, a status or a version to change, or that the nodes are to be \
-             approved or deleted";
+        let detail = "a request must do exactly one of these: change the nodes' tags, status or \
+            version, approve the nodes, or delete them";
         return Err(Rejection::invalid("change_invalid", detail));
     }
     Ok(())

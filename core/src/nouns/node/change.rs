@@ -154,7 +154,8 @@ pub(super) fn decide_delete(
 fn gateway_not_deletable(tenant: &TenantState, node: &Node) -> Rejection {
     let cvlan = tenant.cvlans.get(&node.cvlan).map_or("", |cvlan| &cvlan.record.name);
     let detail = format!(
-        "{} is the gateway of CVLAN {cvlan}; remove the gateway from the CVLAN instead",
+        "{} is the gateway of CVLAN {cvlan}; remove the gateway from the CVLAN instead, with \
+         `cvlanctl gateway unset`",
         node.name
     );
     Rejection::conflict("node_is_gateway", detail)
@@ -271,6 +272,7 @@ fn check_endpoints_editable(meta: &Meta, node: &Node) -> Result<(), Rejection> {
     if !node.runs_agent() || matches!(meta.actor, Actor::Node(..)) {
         return Ok(());
     }
-    let detail = "this machine runs cvlan-ctrl, which reports its own endpoints; to add one, start it with --endpoint";
+    let detail = "this machine runs cvlan-ctrl, which reports its own endpoints; to add an \
+        endpoint, start cvlan-ctrl with --endpoint";
     Err(Rejection::conflict("endpoints_reported", detail))
 }

@@ -258,7 +258,8 @@ impl<'s> Owner<'s> {
             tokens.values().filter(is_own).partition(is_obsolete);
         if open.len() >= OWN_TOKENS_MAX {
             let detail = format!(
-                "a user can start to join at most {OWN_TOKENS_MAX} machines in 15 minutes; try again later"
+                "a user can request tokens for at most {OWN_TOKENS_MAX} machines in 15 minutes; \
+                 try again later"
             );
             return Err(Rejection::conflict("limit_reached", detail));
         }

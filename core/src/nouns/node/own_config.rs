@@ -29,7 +29,10 @@ pub fn check_replaceable(tenant: &TenantState, node: &Node) -> Result<(), Reject
     let cause = match node.status {
         _ if !node.is_device() => "manages its own key, and has no WireGuard file",
         Status::Expired => "has an expired key; renew it first",
-        Status::PendingApproval => "awaits approval; wait for that, or remove it and add it again",
+        Status::PendingApproval => {
+            "awaits approval; wait until an administrator approves it, or remove it and add it \
+             again"
+        }
         Status::Disabled | Status::OwnerDisabled | Status::AppsOff => {
             "is disabled; ask an administrator"
         }
@@ -43,7 +46,8 @@ pub fn check_replaceable(tenant: &TenantState, node: &Node) -> Result<(), Reject
         }
         // The device may have been stolen together with its owner's session.
         Status::Active if replaced_keys().any(|it| it.values.is_empty()) => {
-            "had its key revoked by an administrator; ask for its file, or remove it and add it again"
+            "had its key revoked by an administrator; ask an administrator for a new WireGuard \
+             file, or remove the device and add it again"
         }
         Status::Active => {
             check_limit("replaced keys", "device", replaced_keys().count() + 1, REPLACED_KEYS_MAX)?;

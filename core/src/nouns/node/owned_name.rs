@@ -18,7 +18,8 @@ impl Node {
         let owner = state.users.get(&owner).map_or_else(|| owner.text(), |it| it.name.to_string());
         let Self { name, id, .. } = self;
         let detail = format!(
-            "{name} belongs to user {owner}, who can choose its name; if you mean that node, specify it by its id, {id}"
+            "{name} belongs to user {owner}, who can choose its name, so the name could be \
+             misleading; if you mean that node, specify it by its id, {id}"
         );
         Err(Rejection::conflict("node_id_required", detail))
     }

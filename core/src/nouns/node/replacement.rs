@@ -58,7 +58,8 @@ pub(crate) fn check_replaceable(node: &Node, as_ephemeral: bool) -> Result<&Enro
     let cause = if node.owner.is_some() {
         "it belongs to a user; remove its owner, or choose another name"
     } else if as_ephemeral && !node.is_ephemeral() {
-        "it is permanent, and the token is ephemeral; create a token that is not, or delete the node"
+        "it is permanent, and the token is ephemeral; create a token without --ephemeral, or \
+         delete the node"
     } else {
         return Ok(enrolment);
     };
@@ -169,7 +170,9 @@ pub(crate) fn check_restorable(
     if tenant.replacements.get(&id).is_none_or(|last| Some(*last) == restored) {
         return Ok(());
     }
-    let detail = "another machine replaced this one later, so its keys are not restored; revert the node's deletion instead";
+    let detail = "another machine replaced this node later, so the earlier machine's keys are \
+        not restored; to restore the node with the later machine, revert the node's deletion \
+        instead";
     Err(Rejection::conflict("not_restorable", detail))
 }
 

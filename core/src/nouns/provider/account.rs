@@ -300,7 +300,8 @@ pub(super) fn check_identity_unused(
         return Ok(());
     };
     let detail = format!(
-        "{name:?} already logs in as user {0}; keep using {0}, or give its machines another owner, delete {0} and try again",
+        "{name:?} already logs in as user {0}. Either keep using {0}, or give the machines of {0} \
+         another owner, delete {0} and try again",
         other.name
     );
     Err(Rejection::conflict("identity_exists", detail))
@@ -373,8 +374,8 @@ fn check_no_node_gains_account(state: &State, user: &User) -> Result<(), Rejecti
     let mut nodes = tenant.into_iter().flat_map(|it| it.nodes_owned_by(user.id));
     let Some(node) = nodes.find(|node| node.status != Status::Disabled) else { return Ok(()) };
     let detail = format!(
-        "node {} may belong to the person who was linked to this user before, and SSH rules with \
-         own-name would let it log in as {}; disable or delete it first",
+        "node {} may belong to the person who was linked to this user before. SSH rules with the \
+         account `own-name` would let that node log in as {}; disable or delete the node first",
         node.name, user.name
     );
     Err(Rejection::invalid("link_invalid", detail))

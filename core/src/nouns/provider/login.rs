@@ -91,8 +91,9 @@ impl Provider {
 }
 
 pub fn email_unverified() -> Rejection {
-    let detail = "the identity provider has not verified your e-mail address; verify it there, and \
-                  log in again, or ask your administrator to link your user by its subject";
+    let detail = "the identity provider has not verified your e-mail address; verify it at the \
+        provider and log in again, or ask your administrator to link your user by its subject \
+        (your account's id at the provider)";
     Rejection::forbidden("email_unverified", detail)
 }
 

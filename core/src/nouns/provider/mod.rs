@@ -159,8 +159,9 @@ fn update(
     }
     if differs(&request.issuer, &old.issuer) || differs(&request.subject_claim, &old.subject_claim)
     {
-        let remedy = "changing the issuer or subject claim could let other people log in as these \
-            users; create a second provider and move the users to it with `cvlanctl user link`";
+        let remedy = "changing the issuer or subject claim could let other people log in as this \
+            provider's users; create a second provider and move the users to it with `cvlanctl \
+            user link`";
         check_no_users(state, provider, remedy)?;
     }
     let new = changed_settings(state, meta, &old, change)?;

@@ -69,7 +69,8 @@ impl NewUser<'_> {
             return Ok(());
         }
         let detail = format!(
-            "provider {} sets the role at every login; create the user as basic, and change the user's groups there",
+            "provider {} sets the role at every login; create the user as basic, and change the \
+             user's groups at the provider",
             provider.name
         );
         Err(Rejection::conflict("set_by_provider", detail))

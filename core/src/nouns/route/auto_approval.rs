@@ -72,8 +72,9 @@ impl Route {
         let router = tenant.approved_router(self).filter(|_| self.awaits_approval)?;
         let deletion = tenant.route_deletions(router, self.prefix).next()?;
         Some(format!(
-            "event {} deleted the route to {}, so autoApprovers does not apply to this offer; \
-             only an administrator can approve it, with `cvlanctl route approve`",
+            "event {} deleted the route to {}, so the policy's autoApprovers does not apply to \
+             this offer. The route is not in use, and only an administrator can approve it, with \
+             `cvlanctl route approve`",
             deletion.seq, deletion.key.detail
         ))
     }
@@ -117,8 +118,8 @@ pub fn approvals_warning(tenant: &TenantState, policy: &Policy) -> Option<String
     let list = offers.join(", ");
     (!offers.is_empty()).then(|| {
         format!(
-            "after this change, autoApprovers approves these waiting routes, and nodes can use \
-             them as the access rules allow: {list}"
+            "after this change, the policy's autoApprovers approves these waiting routes, and \
+             nodes can use them as the access rules allow: {list}"
         )
     })
 }

@@ -194,7 +194,8 @@ fn check_publication(
     let prefix = request.prefix.as_deref().map_or(Ok(route.prefix), prefix_parse)?;
     let is_renamed = prefix != route.prefix;
     if route.awaits_approval && !request.approved() {
-        let detail = "an advertised route can get another prefix only when it is approved; use `cvlanctl route approve` with --as";
+        let detail = "an advertised route can get another prefix only during or after its \
+            approval; use `cvlanctl route approve` with --as";
         return if is_renamed {
             Err(Rejection::conflict("route_offered", detail))
         } else {

@@ -32,9 +32,11 @@ impl Route {
 
         policy.rules.values().filter(|rule| rule.effect == Effect::Allow).find_map(|rule| {
             let ends = [&rule.pairs.from, &rule.pairs.to];
-            let (named, mapped) = ends.into_iter().find_map(|end| find_gap(policy, map, &end.any_of))?;
+            let (named, mapped) =
+                ends.into_iter().find_map(|end| find_gap(policy, map, &end.any_of))?;
             Some(format!(
-                "rule {} allows {named}, but this route's hosts are now {mapped}; to keep their access, add subnet:{mapped} to that rule",
+                "rule {} allows {named}, but this route's hosts are now {mapped}, which the rule \
+                 does not cover; to keep their access, add subnet:{mapped} to that rule",
                 rule.name
             ))
         })

@@ -95,8 +95,8 @@ impl Route {
         let offers = BTreeSet::from_iter(kept.chain([subnet]));
         let offers = Vec::from_iter(offers.iter().map(ToString::to_string)).join(",");
         Some(format!(
-            "{} is a user's machine. It may refuse to forward a route that it does not \
-             offer; in that case, its owner has to run `sudo cvlancli set --offer-routes \
+            "{} is a user's machine, and may refuse to forward a route that it does not offer. If \
+             this route does not work, ask the owner to run `sudo cvlancli set --offer-routes \
              {offers}`",
             router.name
         ))

@@ -117,7 +117,8 @@ impl Publication<'_> {
             tenant.routes.get(&self.id).is_none_or(|it| it.via != router.id || !it.is_translated());
         if is_new && EARLIER_VERSIONS.iter().any(|it| version.starts_with(it)) {
             let detail = format!(
-                "{} runs version {version}, which cannot translate addresses; upgrade CVLAN there first",
+                "{} runs version {version}, which cannot translate addresses; upgrade CVLAN on \
+                 that machine first",
                 router.name
             );
             return Err(Rejection::invalid("translation_invalid", detail));
@@ -144,8 +145,8 @@ impl Publication<'_> {
         let detail = match other.awaits_approval {
             true => format!("{name} already advertises {subnet}; approve that route as {prefix}"),
             false => format!(
-                "{name} has a route to {}, which overlaps this one. A router publishes each address under \
-                 one prefix; change or delete that route",
+                "{name} has a route to {}, which overlaps this route. A subnet router can publish \
+                 each address under only one prefix, so change or delete the existing route",
                 other.prefix
             ),
         };

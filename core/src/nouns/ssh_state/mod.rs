@@ -142,7 +142,8 @@ impl TenantState {
             ),
             (NodeKind::Machine, Unknown) => (
                 Unknown,
-                "it has not reported yet; that needs an agent of 0.5 or later, and feature level 11",
+                "it has not reported yet whether SSH is on; a report needs an agent of 0.5 or \
+                 later, and controllers at feature level 11",
             ),
         }
     }

@@ -43,7 +43,8 @@ pub(super) fn decide(
 ) -> Result<Option<TokenLifecycle>, Rejection> {
     if (request.node.is_some() || request.address.is_some()) && request.max_uses != 1 {
         let detail = format!(
-            "a token with a node name or an address admits one machine, not {}; allow a single use",
+            "a token with a node name or an address admits one machine, not {}; limit the token \
+             to a single use",
             request.max_uses
         );
         return Err(Rejection::invalid("max_uses_invalid", detail));
@@ -83,7 +84,8 @@ fn check_unchanged(node: &Node, tags: &[String], address: Option<IpAddr>) -> Res
     }
     if let Some(address) = address.filter(|address| !node.has_address(*address)) {
         let cause = format!(
-            "its address is not {address}, and a replacement keeps its addresses; omit the address, or change the node's first"
+            "its address is not {address}, and a replacement keeps its addresses; omit the \
+             address, or change the node's address first"
         );
         return Err(not_replaceable(node, &cause));
     }

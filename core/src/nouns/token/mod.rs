@@ -401,7 +401,7 @@ fn decide_create(
     {
         return Err(Rejection::conflict(
             "token_exists",
-            "a token with this id already exists, or the signing key was not found",
+            "a token with this id already exists, or the signing key was not found; try again",
         ));
     }
     check_limit("tokens", "tenant", tenant_state.tokens.len() + 1, TOKENS_MAX)?;

@@ -453,8 +453,8 @@ fn authenticate<'a>(
     if vrouter.admission.expires_ms <= ctx.present_ms() && !is_retry {
         return Err(Rejection::unproven(
             "vrouter_token_expired",
-            "this join token has expired; remove its vrouter and create a new token with \
-             `cvlanctl vrouter add`",
+            "this join token has expired; run `cvlanctl vrouter remove NAME`, and create a new \
+             token with `cvlanctl vrouter add`",
         ));
     }
     Ok(vrouter)
@@ -549,7 +549,8 @@ fn parse_box_key(text: &str) -> Result<[u8; 32], Rejection> {
     key.filter(|key| !is_weak_x25519(key)).ok_or_else(|| {
         Rejection::invalid(
             "box_key_invalid",
-            "a box key must be an X25519 public key: 32 bytes in base64, and not a low-order point",
+            "a vrouter's encryption key (box key) must be an X25519 public key: 32 bytes in \
+             base64, and not a low-order point",
         )
     })
 }

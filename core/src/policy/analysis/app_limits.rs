@@ -71,7 +71,8 @@ pub fn open_connections(
         format!(
             "between the apps {} and {}, rules stop only new connections. Open connections \
              continue, and the port of Tailscale's built-in services (PeerAPI) stays reachable. \
-             To block these too, allow no port in either direction, or disable one app",
+             To block all traffic between the two apps, allow no port in either direction, or \
+             disable one app",
             (&one.name).min(&other.name),
             (&one.name).max(&other.name)
         )
@@ -147,7 +148,7 @@ fn truncated_list(
     let router = routers.find(|app| compiler.allow_list(app).is_truncated)?;
     let detail = format!(
         "app {} needs more than {ALLOW_ENTRIES_MAX} filter entries for the access rules, so it \
-         drops some allowed connections; run the CVLAN agent instead of Tailscale on this router",
+         drops some allowed connections; run the CVLAN agent instead of Tailscale on that node",
         router.name
     );
     Some(node_warning(router.id, detail))
@@ -157,8 +158,8 @@ fn exposed_exit_node(tenant: &TenantState, app: &Node) -> Option<v1::PolicyWarni
     tenant.routes_via(app.id).find(|(route, is_active)| *is_active && !route.is_network())?;
     let detail = format!(
         "exit node {} is an app, so a rule that allows the internet may also allow connections to \
-         the exit node's own public addresses. Block those in its firewall, or run the CVLAN \
-         agent there instead of Tailscale",
+         the exit node's own public addresses. Block such connections in the exit node's \
+         firewall, or replace Tailscale with the CVLAN agent",
         app.name
     );
     Some(node_warning(app.id, detail))
@@ -167,8 +168,9 @@ fn exposed_exit_node(tenant: &TenantState, app: &Node) -> Option<v1::PolicyWarni
 fn unfiltered_device(node: &Node) -> Option<v1::PolicyWarning> {
     (node.is_device() && node.reached == Reached::Directly).then(|| {
         let detail = format!(
-            "device {} uses no gateway, so it enforces no rules: an app that is its peer \
-             reaches all its ports; move the device behind a gateway",
+            "device {} uses no gateway, so it enforces no rules, and apps among its peers can \
+             reach all its ports. Put the device behind a gateway with `cvlanctl node update NAME \
+             --through-gateway`",
             node.name
         );
         node_warning(node.id, detail)
@@ -180,9 +182,10 @@ fn unfiltered_subnets(tenant: &TenantState, app: &Node) -> Vec<v1::PolicyWarning
         tenant.routes_via(app.id).filter(|(route, _)| route.is_network() && !route.inbound);
     let warnings = routes.map(|(route, _)| {
         format!(
-            "app {} does not stop hosts in {prefix} from connecting to machines and devices where \
-             the rules allow it, although the route lacks --inbound. To block those hosts, add a \
-             deny rule from subnet:{prefix}. To end this warning, set --inbound on the route",
+            "app {} does not stop hosts in {prefix} from opening connections to machines and \
+             devices. The route is outbound only, but apps cannot enforce that, so only the \
+             access rules apply. To block these connections, add a deny rule from \
+             subnet:{prefix}. If they are intended, set --inbound on the route",
             app.name,
             prefix = route.prefix
         )

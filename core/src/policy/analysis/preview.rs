@@ -46,7 +46,8 @@ impl Preview {
         let warnings = lists.into_iter().filter_map(|(verb, differences, total)| {
             let listed: u64 = differences.iter().filter(is_counted).map(|it| it.pairs).sum();
             (listed != total).then(|| format!(
-                "only {listed} of the {total} pairs that {verb} access are listed; compare a smaller change to see the others"
+                "only {listed} of the {total} pairs that {verb} access are listed; to see every \
+                 source and destination, preview the change in smaller parts"
             ))
         });
         warnings.collect()

@@ -136,7 +136,9 @@ pub fn report_warnings(
     let mut warnings = Vec::from_iter(shown.map(|(owner, finding)| finding.to_proto(owner, names)));
     if findings.len() > WARNINGS_MAX {
         let count = findings.len();
-        warnings.push(general_warning(format!("{WARNINGS_MAX} of {count} warnings are listed")));
+        warnings.push(general_warning(format!(
+            "{WARNINGS_MAX} of {count} warnings are listed; fix these to see the others"
+        )));
     }
     warnings
 }

@@ -118,7 +118,10 @@ fn added_members(
         added.retain(|id| writer.exists(kind, id).unwrap_or_default());
     }
     if added.len() < count {
-        let detail = format!("{} of the {field} no longer exist", count - added.len());
+        let detail = format!(
+            "{} of the {field} no longer exist, so the group does not get these members",
+            count - added.len()
+        );
         writer.notes.push(note(step.item, field, "member_gone", &detail));
     }
     Ok(added)

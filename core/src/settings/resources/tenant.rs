@@ -20,8 +20,8 @@ pub(super) const RESOURCE: Resource = Resource {
     is_read_only: false,
     has_secret: true,
     tenant_revert: TenantRevert::Keep(
-        "reverting a whole tenant leaves its display name unchanged; revert the resource \
-         `tenant` to restore it",
+        "reverting a whole tenant leaves its display name unchanged; to restore the name, use \
+         `cvlanctl revert tenant NAME --to MOMENT`",
     ),
     find: Some(|lookup, _| Ok(Some(lookup.tenant.record.id.text()))),
     key: |tenant, _| Key::Tenant(tenant),

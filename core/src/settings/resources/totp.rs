@@ -16,7 +16,8 @@ pub(super) const RESOURCE: Resource = Resource {
     is_read_only: true,
     has_secret: false,
     tenant_revert: TenantRevert::Keep(
-        "the TOTP requirement is not restored; use `cvlanctl totp require`",
+        "a revert does not change which roles need a second factor (TOTP); set the roles with \
+         `cvlanctl totp require`",
     ),
     find: None,
     key: |tenant, _| Key::Tenant(tenant),

@@ -30,7 +30,8 @@ pub(super) const RESOURCE: Resource = Resource {
     is_read_only: false,
     has_secret: true,
     tenant_revert: TenantRevert::NoteUpdates(
-        "reverting a whole tenant leaves users unchanged; use `cvlanctl revert user NAME --to MOMENT`",
+        "reverting a whole tenant leaves users unchanged; to revert this user, use `cvlanctl \
+         revert user NAME --to MOMENT`",
     ),
     find: Some(|lookup, name| {
         Ok(lookup.state.user_named(lookup.tenant.record.id, name)?.map(|it| it.id.text()))
@@ -77,7 +78,8 @@ fn write(writer: &mut Writer, step: &Step<'_>) -> Result<(), Rejection> {
             ("disabled", None) => UserCommand::Enable { tenant, id },
             ("disabled", Some(_)) => UserCommand::Disable { tenant, id, tokens: Vec::new() },
             _ => {
-                let detail = "a revert only restores a user's role, or enables or disables the user; see `cvlanctl user --help`";
+                let detail = "a revert only restores a user's role, or enables or disables the \
+                    user; make other changes with the commands that `cvlanctl user --help` lists";
                 return Err(Rejection::conflict("not_restorable", detail));
             }
         };
@@ -89,8 +91,8 @@ fn write(writer: &mut Writer, step: &Step<'_>) -> Result<(), Rejection> {
 fn delete(tenant: &TenantState, step: &Step<'_>) -> Result<Command, Rejection> {
     // The next login would create the user again, even one that is disabled now.
     if !step.current.text("provider").is_empty() {
-        let detail =
-            "a revert never deletes a user of an identity provider; use `cvlanctl user disable`";
+        let detail = "a revert never deletes a user of an identity provider; to block the user, use \
+             `cvlanctl user disable`";
         return Err(Rejection::conflict("not_restorable", detail));
     }
     Ok(Command::User(UserCommand::Delete {

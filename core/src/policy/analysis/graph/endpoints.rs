@@ -30,7 +30,7 @@ impl GroupBy {
             "group" => Ok(&[Self::Group, Self::Tag, Self::User]),
             "user" => Ok(&[Self::User, Self::Tag]),
             "node" => Ok(&[]),
-            other => Err(format!("by: {other:?} is not tag, group, user or node")),
+            other => Err(format!("the parameter `by` is {other:?}; use tag, group, user or node")),
         }
     }
 

@@ -50,9 +50,10 @@ pub fn check_merge(mut merge: Box<Merge>) -> Result<(), Rejection> {
 }
 
 fn too_complex() -> Rejection {
-    let detail = "the policy is too complex for --keep-restrictions to compare this change with the edits of \
-     earlier commands. Nothing was applied. Apply an unedited `cvlanctl export` with --keep-restrictions, \
-     which accepts those edits, and then make your change in that export";
+    let detail = "the policy is too complex for --keep-restrictions to compare this change with \
+        the edits of earlier commands. Nothing was applied. To accept the edits, run `cvlanctl \
+        export` and apply the unedited file with --keep-restrictions. Then make your change in \
+        that file";
     Rejection::conflict("policy_too_complex", detail)
 }
 
@@ -217,9 +218,10 @@ impl MergeCheck<'_> {
             }
             if let Some(origin) = self.unknown.as_ref().filter(|_| !gained.is_empty()) {
                 let reason = format!(
-                    "An earlier command ({origin}) may have removed that access, but is too old to check, \
-                     so nothing was applied. Apply your file without the new access first, and then \
-                     with it. To skip the check, omit --keep-restrictions once"
+                    "An earlier command ({origin}) may have removed that access, but the command \
+                     is too old to check, so nothing was applied. Apply your file without the new \
+                     access first, and then with it. To skip the check, omit --keep-restrictions \
+                     once"
                 );
                 return Some((gained, reason));
             }
@@ -233,9 +235,10 @@ impl MergeCheck<'_> {
             }
         }
         unwanted.add(&unasked);
-        let reason = "Your change alone would block that access, but --keep-restrictions keeps a setting \
-             that a command has edited, and together they allow it. Nothing was applied. \
-             A plan without --keep-restrictions names the edited settings; copy those edits into your file";
+        let reason = "Your change alone would block that access. It results from combining your \
+            change with an earlier command's edit, which --keep-restrictions keeps. Nothing was \
+            applied. A plan without --keep-restrictions names the edited settings; copy those \
+            edits into your file";
         (!unwanted.is_empty()).then(|| (unwanted, reason.to_owned()))
     }
 }

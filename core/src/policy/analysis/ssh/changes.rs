@@ -68,8 +68,11 @@ pub fn compare_logins(
 
     let mut warnings = Vec::from_iter(found.omissions().iter().map(|it| format!("SSH: {it}")));
     if old != new && found.pairs_gaining + found.pairs_losing == 0 {
-        warnings
-            .push("the SSH rules change, but no enabled node gains or loses a login yet".into());
+        warnings.push(
+            "the SSH rules change, but no enabled node gains or loses a login yet; if you \
+             expected a difference, check the rules' sources and destinations"
+                .into(),
+        );
     }
     let decode = |Difference { mut from, mut to, ports, .. }| {
         for machines in [&mut from, &mut to] {
