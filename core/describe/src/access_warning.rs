@@ -43,9 +43,10 @@ pub fn access_warnings(state: &State, tenant: &TenantState, now_ms: u64) -> Vec<
             .filter(|it| !it.disabled && has_logged_in(it) && !is_known(it))
         {
             let detail = format!(
-                "the directory of {} does not know user {}, so offboarding there will not disable \
-                 that user here. Add the user to that directory, link the user to an existing \
-                 entry with `cvlanctl user link`, or disable the user",
+                "the directory of {} does not know user {}, so offboarding at that identity \
+                 provider will not disable the user in CVLAN. Add the user to the directory, \
+                 link the user to a directory account with `cvlanctl user link`, or disable the \
+                 user",
                 provider.name, user.name
             );
             warnings.push(warning("not_in_directory", "user", user.id.text(), &user.name, detail));
@@ -74,8 +75,8 @@ fn of_unused_links(state: &State, provider: &Provider) -> Vec<v1::AccessWarning>
             user.identity.as_ref().filter(|it| it.subject.is_empty() && it.matches_email)?;
         let other = by_claim.get(provider.name_hash(&identity.external_name).as_str())?;
         let detail = format!(
-            "user {} awaits a first login, but {} logs in as user {other}, so one person has two \
-             users; delete one of the two users",
+            "user {} awaits a first login, but {} logs in as user {other}, so one person has \
+             two users in CVLAN; delete the one that is not needed",
             user.name, identity.external_name
         );
         Some(warning("link_unused", "user", user.id.text(), &user.name, detail))
@@ -102,7 +103,7 @@ fn of_key(state: &State, key: &ApiKey) -> Option<v1::AccessWarning> {
         (
             "trust_too_wide",
             "names no repository or project in its claims, so no CI job can use it; create the \
-             trust again with a claim that names yours"
+             trust again with a claim that names your repository or project"
                 .to_owned(),
         )
     } else if key.is_creator_offboarded(state) {
@@ -157,8 +158,8 @@ fn of_expiring_key(key: &ApiKey, now_ms: u64) -> v1::AccessWarning {
         days => format!("expires within {}", plural(days as usize, "day")),
     };
     let detail = format!(
-        "{noun} {} {when}. After its expiry, a directory cannot create or disable users with it; \
-         create a replacement, then delete this one",
+        "{noun} {} {when}. Provisioning of users with an expired credential fails; create a \
+         replacement, then delete this one",
         key.name
     );
     warning("key_expiring", "api_key", key.id.text(), &key.name, detail)

@@ -27,7 +27,8 @@ pub fn certificate_notes(before: &State, after: &State, tenant: TenantId) -> Vec
         let nodes = Vec::from_iter(BTreeSet::from_iter(gained.map(|node| &*node.name))).join(", ");
         if !nodes.is_empty() {
             let detail = format!(
-                "{nodes} can obtain certificates for {name} and *.{name}; a certificate makes its name public"
+                "{nodes} can obtain certificates for {name} and *.{name}; a certificate makes \
+                 its name public in the Certificate Transparency logs"
             );
             notes.push(note(record, GRANTS_CERTIFICATES, detail));
         }

@@ -145,12 +145,19 @@ impl RangeChange<'_> {
                 Some(format!("{old} is the old address of {}{new}", node.name))
             }
             (Some(_), false) => Some(format!(
-                "{named} has the old addresses of {}",
+                "{named} has the old addresses of {}; change it to cover their new addresses",
                 plural(left.count() + 1, "node")
             )),
             (None, _) if self.new.networks().any(|range| overlap(&range, &named)) => None,
-            (None, true) => Some(format!("{} is outside the new range", named.addr())),
-            (None, false) => Some(format!("{named} is outside the new range")),
+            (None, true) => Some(format!(
+                "{} is outside the new range, so no node of this CVLAN will have it; replace or \
+                 remove it",
+                named.addr()
+            )),
+            (None, false) => Some(format!(
+                "{named} is outside the new range, so it will contain no node of this CVLAN; \
+                 replace or remove it"
+            )),
         }
     }
 
@@ -202,8 +209,10 @@ impl RangeChange<'_> {
         let tokens = self.tenant.tokens.values().filter(|it| it.cvlan == self.cvlan.record.id);
         tokens.filter(move |it| self.tenant.is_token_active(it, now_ms)).filter_map(|token| {
             let address = token.address().filter(|it| !self.new.has_address(*it))?;
-            let detail =
-                format!("its address {address} is outside the new range; create another token");
+            let detail = format!(
+                "this token's address {address} is outside the new range; create another \
+                     token"
+            );
             Some(note(ResourceKind::Token, token.id.text(), &token.id.text(), OLD_ADDRESS, detail))
         })
     }
@@ -219,11 +228,17 @@ impl RangeChange<'_> {
             let range = range.filter(|new| self.old.networks().all(|old| old != *new))?;
             Some(match self.tenant.sites.values().find(|site| site.route == route.id) {
                 Some(site) => {
-                    let detail = format!("set the remote network of its IPsec peer to {range}");
+                    let detail = format!(
+                        "on this site's IPsec router, set the remote network to {range}, or the \
+                         site cannot reach the new addresses"
+                    );
                     note(ResourceKind::Site, site.id.text(), &site.name, OLD_ADDRESS, detail)
                 }
                 None => {
-                    let detail = format!("its hosts need a return route to {range}");
+                    let detail = format!(
+                        "hosts in this subnet need a return route to {range}, or they cannot \
+                         reply to the new addresses"
+                    );
                     note(
                         ResourceKind::Route,
                         route.id.text(),
@@ -242,7 +257,8 @@ impl RangeChange<'_> {
         if self.new.contains(self.old) {
             let count = devices.count();
             let detail = format!(
-                "existing WireGuard files keep working, but {} will need a new one to reach the added addresses",
+                "existing WireGuard files keep working, but {} will need a new file to reach \
+                 the added addresses",
                 plural(count, "device")
             );
             return Vec::from_iter((count > 0).then(|| self.about_cvlan(FILE_OUTDATED, detail)));
@@ -301,8 +317,8 @@ impl RangeChange<'_> {
             let address =
                 addresses.find(|it| self.new.has_address(*it) && !self.old.has_address(*it))?;
             let detail = format!(
-                "the new range overlaps this node's local network, where it has {address}, \
-                     so local hosts or peers may be unreachable from it; choose another range"
+                "the new range overlaps this node's local network (local address {address}), so \
+                 the node may not reach some local hosts or peers; choose another range"
             );
             Some(note(ResourceKind::Node, node.id.text(), &node.name, LOCAL_OVERLAP, detail))
         });

@@ -20,7 +20,7 @@ fn of_default_role(provider: &Provider) -> Option<AccessWarning> {
         role.as_str(),
         describe_role(role, is_global).trim_end_matches('.'),
         if is_global {
-            "set its default role to none, and link each user"
+            "set its default role to none, and admit each user with `cvlanctl user link`"
         } else {
             "set its default role to basic, and give other roles to groups"
         }

@@ -85,7 +85,8 @@ fn check_existing_group(
     {
         let detail = format!(
             "group {name} lacks {user}, who could then log in by SSH without the recent \
-             authentication that the file requires; add the file's users to the group first"
+             authentication that the file requires; first add the users that the file lists for \
+             this group"
         );
         return Err(Rejection::invalid("policy_file_invalid", detail));
     }

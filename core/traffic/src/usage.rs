@@ -134,7 +134,7 @@ fn classify<'s>(
         return (USED, format!("{kind}{}{others}", describe(busiest)));
     }
     if let Some(possible) = tally.possible {
-        return (UNKNOWN, format!("it may apply to {}", describe(possible)));
+        return (UNKNOWN, format!("the rule may apply to {}", describe(possible)));
     }
 
     let cvlans = silent.unlogged_cvlans(live);

@@ -34,7 +34,9 @@ impl Moment {
         let broken = || {
             Failure::new(
                 "answer_broken",
-                "cannot show the past: the controller's response does not state which moment it describes",
+                "cannot show the past: the controller's response does not state which moment it \
+                 describes; check that no proxy removes the headers Cvlan-Checkpoint and \
+                 Cvlan-Time",
             )
         };
         let seq = checkpoint.parse::<Checkpoint>().map_err(|_| broken())?.seq.0;

@@ -40,7 +40,10 @@ pub(super) fn path_with_timer(
     let is_write = *method != Method::GET && !(*method == Method::POST && is_query);
     let Some(seconds) = within_s.filter(|_| is_write) else { return Ok(path.to_owned()) };
     if started_timer().is_some() {
-        return Err(several_writes("this command makes several, and stopped after the first"));
+        return Err(several_writes(
+            "this command makes several, and stopped after the first; `cvlanctl change list` \
+             shows that change",
+        ));
     }
     Ok(with_parameter(path, "confirmWithin", &seconds.to_string()))
 }

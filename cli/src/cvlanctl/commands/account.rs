@@ -177,8 +177,8 @@ impl Login {
         ));
         if is_overridden {
             print_message(
-                "warning: CVLAN_URL or CVLAN_CA_PIN differs from this context, so commands do not \
-                 use it; unset them",
+                "warning: CVLAN_URL or CVLAN_CA_PIN differs from this context, so commands \
+                 ignore this login; unset both variables to use it",
             );
         }
         if role == "basic" {

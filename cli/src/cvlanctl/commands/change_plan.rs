@@ -108,7 +108,11 @@ pub fn print_plan(global: &Global, plan: &v1::ChangePlan) -> Result<(), Failure>
         ));
     }
     if let count @ 1.. = count(REVOCATION_UNDONE) {
-        print_message(&format!("warning: this undoes {}", plural(count, "revocation")));
+        print_message(&format!(
+            "warning: this undoes {}, so revoked nodes, keys or users get their access back; \
+             check them in the plan",
+            plural(count, "revocation")
+        ));
     }
     if let count @ 1.. = count(REVOCATION_KEPT) {
         print_message(&format!(

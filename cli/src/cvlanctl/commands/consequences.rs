@@ -186,7 +186,7 @@ fn sentence(item: &Consequence) -> String {
             )
         }
         ("loses_member", "group") => {
-            format!("group {name} loses {cause}; a replacement has to be added to it")
+            format!("group {name} loses {cause}; if you create a replacement, add it to the group")
         }
         ("loses_member", _) => {
             format!("{kind} {name} ({action}) refers to {cause}, which loses a member")

@@ -220,11 +220,11 @@ impl Verb {
 fn failover_advice(gateway: &Gateway) -> String {
     format!(
         "phone apps and site routers send only to {}, the endpoint in their configuration. For \
-         failover to work for them, that address must move with the gateway: start both vrouters \
-         with the same CVLAN_ENDPOINT, and move the address with VRRP or `vrouterd --on-active`. \
-         Otherwise devices behind NAT stay offline until the gateway fails back to the vrouter \
-         with that address, once it has been stable for a minute. Their DNS queries go to the \
-         other vrouter meanwhile: open the backup DNS port that `cvlanctl gateway get` shows",
+         failover to work for them, that address must move with the gateway: start both \
+         vrouters with the same CVLAN_ENDPOINT, and move the address with VRRP or `vrouterd \
+         --on-active`. Otherwise devices behind NAT stay offline until the vrouter with that \
+         address has been back for a minute. To keep their DNS working meanwhile, open the \
+         backup DNS port that `cvlanctl gateway get` shows",
         gateway.endpoint
     )
 }

@@ -168,7 +168,8 @@ fn parse_days(text: &str) -> Result<u32, String> {
 
 fn parse_max_age(text: &str) -> Result<u32, String> {
     let seconds = if text == "0" { 0 } else { parse_seconds(text)? };
-    u32::try_from(seconds).map_err(|_| format!("{text:?} is too long; use 0 for no limit"))
+    u32::try_from(seconds)
+        .map_err(|_| format!("{text:?} is too long; use a shorter duration, or 0 for no limit"))
 }
 
 /// A flag that is absent leaves its list unchanged.
@@ -266,8 +267,9 @@ impl Verb {
             let host = uri.trim_start_matches("https://");
             if ["127.", "localhost:", "localhost/", "[::1]"].iter().any(|it| host.starts_with(it)) {
                 print_message(&format!(
-                    "warning: only a browser on the controller reaches this URI; set the address that \
-                     users open with `cvlanctl provider update {} --web-url URL`",
+                    "warning: only a browser on the controller reaches this URI, so logins from \
+                     other hosts fail; set the web UI's address with `cvlanctl provider update \
+                     {} --web-url URL`",
                     provider.name
                 ));
             }

@@ -214,7 +214,7 @@ impl RouteSelector {
         let Some(via) = self.via else {
             let found = Route::find_exact(client, t, &self.target).await;
             return found.map_err(|failure| match failure.code.as_str() {
-                "name_ambiguous" => failure.hint("also specify its machine: --via NODE"),
+                "name_ambiguous" => failure.hint("also specify the route's machine: --via NODE"),
                 _ => failure,
             });
         };
@@ -246,7 +246,8 @@ impl Verb {
                 let detail = fault_detail(&route);
                 if !detail.is_empty() {
                     print_message(&format!(
-                        "warning: this machine cannot forward packets to the subnet: {detail}"
+                        "warning: the route was added, but this machine cannot forward packets \
+                         to the subnet: {detail}"
                     ));
                 }
                 warn_after_route_change(client, t, &route).await;

@@ -171,7 +171,7 @@ impl Takeover {
                 SKIPPED,
                 "noise_key",
                 "",
-                "each client reconnects only after its restart",
+                "without Headscale's Noise key, each client reconnects only after its restart",
             ));
         } else {
             let path = self
@@ -196,7 +196,8 @@ impl Takeover {
             Database::read(&path).map_err(in_file(&path)).map_err(with_flag("--database"))?;
         if database.is_newer {
             print_message(
-                "warning: the database is from a later Headscale than 0.29.3; check the report and `cvlanctl policy show`",
+                "warning: the database is from a later Headscale than 0.29.3, so the import may \
+                 miss newer settings; check the report and `cvlanctl policy show`",
             );
         }
 
@@ -230,9 +231,9 @@ fn warn_of_custom_ranges(network: &v1::TakeoverNetwork) {
     for (range, usual) in ranges {
         if range.parse::<IpNet>().is_ok_and(|range| !usual.contains(&range)) {
             print_message(&format!(
-                "warning: {range} is outside {usual}, Tailscale's range for nodes; the imported \
-                 rules treat its addresses as subnets. If a rule means a node, remove `subnet:` \
-                 before the node's address"
+                "warning: {range} is outside {usual}, Tailscale's range for nodes, so the \
+                 imported rules treat addresses in {range} as subnets. Where a rule should \
+                 match a node, remove `subnet:` before the node's address"
             ));
         }
     }
@@ -246,7 +247,8 @@ fn advise(report: &v1::TakeoverReport) {
     }
     if report.items.iter().any(|it| it.kind == SSH) {
         print_message(
-            "warning: the nodes marked `ssh` depend on SSH rules; before the move, check each with `cvlanctl policy who NODE --ssh ACCOUNT`",
+            "warning: the nodes marked `ssh` depend on SSH rules; before clients move, check \
+             each node with `cvlanctl policy who NODE --ssh ACCOUNT`",
         );
     }
     if report.items.iter().any(|it| it.detail == DELETED_HERE) {

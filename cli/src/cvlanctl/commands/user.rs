@@ -342,9 +342,9 @@ impl Verb {
                 let created = client.call(UserCreate { t }, &request).await?;
                 if created.disabled() {
                     print_message(&format!(
-                        "warning: this e-mail address belonged to a deleted user who was disabled \
-                         or denied access, so {0} is disabled; `cvlanctl user enable {0}` admits \
-                         the user",
+                        "warning: this e-mail address belonged to a deleted user who was \
+                         disabled or denied access, so {0} is disabled; to admit the new user, \
+                         run `cvlanctl user enable {0}`",
                         created.name
                     ));
                 }

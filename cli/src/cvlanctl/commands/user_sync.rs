@@ -88,8 +88,9 @@ impl UserSync {
             let names =
                 if kept.is_empty() { String::new() } else { format!(" ({})", kept.join(", ")) };
             print_message(&sanitize(&format!(
-                "warning: the file has no column that shows who is suspended, so suspended users \
-                 stay disabled{names}; add a column `suspended` or `active`"
+                "warning: the file has no column that shows who is suspended, so suspended \
+                 users stay disabled{names}; to let the sync suspend and enable users, add a \
+                 column `suspended` or `active`"
             )));
             plan = client.call(sync(), &request).await?.message;
         }
@@ -102,15 +103,18 @@ impl UserSync {
         if let Some(change) = replaced_user(&plan) {
             print_message(&sanitize(&format!(
                 "warning: {:?} matches no user, so the sync creates {} and disables a user of a \
-                 similar name; the file needs the names that the provider sends at login, usually \
-                 with their domain",
+                 similar name. If both are the same person, correct the file: it needs the \
+                 names that the provider sends at login, usually with their domain",
                 change.external_name, change.user
             )));
         }
         if is_refused {
             let (count, limit) = (plural(plan.disabled as usize, "user"), plan.max_disabled);
             let detail = format!("this sync would disable {count}, and the limit is {limit}");
-            let hint = format!("check the file; --max-disabled {} allows it", plan.disabled);
+            let hint = format!(
+                "check the file; if it is right, --max-disabled {} allows it",
+                plan.disabled
+            );
             return Err(Failure::new("too_many_disabled", detail).hint(hint));
         }
         if self.dry_run {
@@ -154,8 +158,8 @@ fn warn_of_unlisted_roles(provider: &Provider, file: &user_file::Users) {
     for (role, group) in provider.roles.iter().filter_map(|it| it.split_once('=')) {
         if !listed.contains(&group.to_ascii_lowercase()) {
             print_message(&sanitize(&format!(
-                "warning: the file has no user in group {group:?}, so its users get the role \
-                 {role} only when they log in; check how the file spells that group"
+                "warning: the file has no user in group {group:?}, so that group's members get \
+                 the role {role} only when they log in; check how the file spells that group"
             )));
         }
     }
@@ -202,7 +206,8 @@ fn print_plan(global: &Global, plan: &UserSyncPlan) -> Result<(), Failure> {
     for (names, note) in [
         (
             &plan.kept_disabled,
-            "an administrator disabled or deleted these users, so they stay disabled until `cvlanctl user enable`",
+            "an administrator disabled or deleted these users, so they stay disabled until you \
+             run `cvlanctl user enable`",
         ),
         (
             &plan.ignored_groups,

@@ -31,7 +31,7 @@ fn a_renumbering_names_each_rule_and_file_with_an_old_address() {
         "file_outdated node db: its WireGuard file has an old address; `cvlanctl node config db` prints the new settings",
         "file_outdated node web: its WireGuard file has an old address; `cvlanctl node config web` prints the new settings",
         "old_address rule one: 10.0.0.3 is the old address of db, which moves to 10.5.0.3",
-        "old_address rule some: 10.0.0.0/28 has the old addresses of 2 nodes",
+        "old_address rule some: 10.0.0.0/28 has the old addresses of 2 nodes; change it to cover their new addresses",
         "old_address rule whole: 10.0.0.0/24 does not cover the new range; use cvlan:net to match all nodes of the CVLAN",
         "renumbering cvlan net: this renumbers 2 nodes; open connections to the old addresses end, and DNS names resolve to the new ones",
     ];
@@ -41,9 +41,9 @@ fn a_renumbering_names_each_rule_and_file_with_an_old_address() {
 #[test]
 fn a_widening_names_what_misses_the_added_addresses() {
     let want = [
-        "file_outdated cvlan net: existing WireGuard files keep working, but 2 devices will need a new one to reach the added addresses",
+        "file_outdated cvlan net: existing WireGuard files keep working, but 2 devices will need a new file to reach the added addresses",
         "old_address rule whole: 10.0.0.0/24 does not cover the new range; use cvlan:net to match all nodes of the CVLAN",
-        "local_overlap node web: the new range overlaps this node's local network, where it has 10.0.1.9, so local hosts or peers may be unreachable from it; choose another range",
+        "local_overlap node web: the new range overlaps this node's local network (local address 10.0.1.9), so the node may not reach some local hosts or peers; choose another range",
     ];
     assert_eq!(notes("10.0.0.0/22"), want);
 }

@@ -22,8 +22,11 @@ pub(super) fn convert(
             add(&mut all, selectors, vec![EXIT_NODE.to_owned()], value)?;
         } else if field.eq_ignore_ascii_case("routes") {
             for (prefix, list) in value.fields()?.iter().filter(|(_, list)| !list.is_empty()) {
-                let invalid =
-                    |_| list.error_at(&format!("{prefix:?} in autoApprovers is not a prefix"));
+                let invalid = |_| {
+                    list.error_at(&format!(
+                        "{prefix:?} in autoApprovers is not a prefix; write it like 10.0.0.0/24"
+                    ))
+                };
                 add(&mut all, selectors, names_of(prefix.parse().map_err(invalid)?), list)?;
             }
         } else {

@@ -330,7 +330,9 @@ impl<'p> Converter<'p> {
                          a Tailscale policy; correct the name"
                     )));
                 }
-                let why = why.unwrap_or("this version does not recognise it");
+                let why = why.unwrap_or(
+                    "this version does not recognise this section, so the import skips it",
+                );
                 self.output.notes.extend(entries(name, section, why));
             }
         }
@@ -346,7 +348,7 @@ impl<'p> Converter<'p> {
         let (name, any) = ("allow-all", || vec!["any".to_owned()]);
         let limited_by = self.restricting_field(&[], &[]);
         let outcome = match &limited_by {
-            None => "does the same".to_owned(),
+            None => "does the same, so replace it to restrict access".to_owned(),
             Some(field) => format!("is omitted, because {field} has no equivalent"),
         };
         let open = "the file has neither acls nor grants, so it allows all traffic";
@@ -384,7 +386,10 @@ impl<'p> Converter<'p> {
         if grant.field("app").is_some_and(|app| !app.is_empty()) {
             self.note(
                 grant,
-                format!("{name}: app has no equivalent: access rules match ports only"),
+                format!(
+                    "{name}: app has no equivalent: access rules match ports only, so the \
+                     import ignores that field"
+                ),
             );
         }
         let Some(protocols) = grant.field("ip") else {
@@ -392,7 +397,7 @@ impl<'p> Converter<'p> {
                 grant,
                 format!(
                     "rule {name} is skipped: without ip, the field that lists its ports, it \
-                     allows nothing"
+                     allows nothing; add that field if the rule should allow traffic"
                 ),
             );
             return Ok(());
@@ -470,7 +475,8 @@ impl<'p> Converter<'p> {
     ) -> Result<Vec<String>, String> {
         let ports = convert_ports(protocol, numbers).map_err(|fault| part.error_at(&fault))?;
         if ports.is_none() {
-            let why = "access rules match TCP and UDP, and ping is allowed if any port is";
+            let why = "access rules match TCP and UDP, so this protocol is skipped. Ping works \
+                 wherever a rule opens a port";
             self.note(part, format!("protocol {protocol} has no equivalent: {why}"));
         }
         self.count_expanded(ports.as_ref().map_or(0, Vec::len))?;
@@ -525,12 +531,19 @@ impl<'p> Converter<'p> {
             self.note(
                 item,
                 format!(
-                    "rule {name} is skipped: no source or destination remains after conversion"
+                    "rule {name} is skipped: no source or destination remains after conversion; \
+                     if you need this access, add a rule after the import"
                 ),
             );
         } else if let Some(field) = &limited_by {
             let why = "has no equivalent, and without it the rule would allow more";
-            self.note(item, format!("rule {name} is omitted: {field} {why}"));
+            self.note(
+                item,
+                format!(
+                    "rule {name} is omitted: {field} {why}; if you need this access, add a rule \
+                 after the import"
+                ),
+            );
         }
         let port_lists = allowed.iter().flat_map(|(from, ports, to)| {
             ports.chunks(LIST_MAX).map(move |ports| (*from, ports, to))
@@ -866,7 +879,13 @@ mod tests {
         for (src, dst, from, to, note) in [
             ("tag:a", "192.168.5.9", "tag:a", "subnet:192.168.5.9/32", ""),
             ("tag:a", "fd00:1::/64", "tag:a", "subnet:fd00:1::/64", ""),
-            ("10.1.0.0/16", "tag:a", "subnet:10.1.0.0/16", "tag:a", "its route has --inbound"),
+            (
+                "10.1.0.0/16",
+                "tag:a",
+                "subnet:10.1.0.0/16",
+                "tag:a",
+                "`cvlanctl route add --inbound`",
+            ),
             ("tag:a", "autogroup:internet", "tag:a", internet, "excludes the CVLAN's routes"),
             ("tag:a", "0.0.0.0/0", "tag:a", "subnet:0.0.0.0/0,group:0-0-0-0-0", "own range"),
             ("tag:a", "100.64.0.0/24", "tag:a", "group:100-64-0-0-24", "own range"),

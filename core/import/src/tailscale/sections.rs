@@ -17,7 +17,7 @@ const SECTIONS: [(&str, &str); 9] = [
     ("onecgnatroute", CLIENT_SETTING),
     ("randomizeclientport", CLIENT_SETTING),
     ("derpmap", "the controllers act as relays"),
-    ("tagowners", "it names users, so import it with --users"),
+    ("tagowners", "it names users, so it is converted only with --users"),
 ];
 
 /// Returns why a section has no equivalent, or `None` if Tailscale has no such section.

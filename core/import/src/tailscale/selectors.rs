@@ -154,7 +154,7 @@ impl<'p> Selectors<'p> {
                 vec![format!("same-user+{PERSONAL}")]
             }
             SELF => {
-                let why = "it is converted only as a destination, and with --users";
+                let why = "it is converted only as a destination, and only with --users";
                 self.note(part, format!("{word} has no equivalent: {why}"));
                 Vec::new()
             }
@@ -251,7 +251,13 @@ impl<'p> Selectors<'p> {
         if let Some(known) = self.known {
             let name = known.logins.get(login.strip_suffix('@').unwrap_or(login));
             if name.is_none() {
-                self.note(part, format!("{login} matches no user, or several, so it is skipped"));
+                self.note(
+                    part,
+                    format!(
+                        "{login} matches no user, or several, so it is skipped; add the intended \
+                     user to the policy after the import"
+                    ),
+                );
             }
             return name.cloned();
         }
@@ -283,9 +289,9 @@ impl<'p> Selectors<'p> {
             self.note(
                 part,
                 format!(
-                    "*@{domain} becomes group {name}, with each user NAME whose address is \
-                     NAME@{domain}. The group does not update itself, so add password-login \
-                     users and future users to it yourself"
+                    "*@{domain} becomes group {name}, which contains the users whose e-mail \
+                     address is their user name plus @{domain}. The group does not update \
+                     itself, so add password-login users and future users to it yourself"
                 ),
             );
         }
@@ -340,7 +346,10 @@ impl<'p> Selectors<'p> {
         if side == Side::Source && !external.is_empty() && self.known.is_none() {
             self.note(
                 part,
-                format!("{word} can initiate connections only if its route has --inbound"),
+                format!(
+                    "hosts in {word} can initiate connections only if you add their route with \
+                     `cvlanctl route add --inbound`"
+                ),
             );
         }
         if self.known.is_some() {
@@ -350,9 +359,9 @@ impl<'p> Selectors<'p> {
             // A single address is a node. A prefix may also be a subnet in the shared address space.
             if nodes.iter().any(|prefix| prefix.prefix_len() < prefix.max_prefix_len()) {
                 let note = format!(
-                    "{word} has addresses in Tailscale's own range, which are treated as nodes \
-                     and become {group}; if they are behind a subnet router, write subnet:PREFIX \
-                     instead"
+                    "{word} has addresses in Tailscale's own range. The import treats them as \
+                     nodes, and replaces them with {group}. If these addresses are behind a \
+                     subnet router, write subnet:PREFIX instead"
                 );
                 self.note(part, note);
             }

@@ -78,7 +78,15 @@ impl<'u> Users<'u> {
                     Some(format!("{login} is skipped: no user has this name; {remedy}")),
                 );
             }
-            _ => return (None, Some(format!("{login} is skipped: it matches several users"))),
+            _ => {
+                return (
+                    None,
+                    Some(format!(
+                        "{login} is skipped: it matches several users of this tenant; add the intended \
+                 user to the policy after the import"
+                    )),
+                );
+            }
         };
         let first = self.logins.entry(&user.name).or_insert_with(|| login.clone());
         if *first != login {

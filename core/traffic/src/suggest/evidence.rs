@@ -20,12 +20,13 @@ type Doubt = (fn(&Exchange) -> bool, &'static str);
 const DOUBTS: [Doubt; 2] = [
     (
         is_unanswered,
-        "some ports never answered; remove them, unless their protocol sends no replies, like \
-         syslog, or their service was down",
+        "some ports never answered; remove them from the suggested rules, unless the service \
+         was down or sends no replies, like syslog",
     ),
     (
         is_negotiated,
-        "some high ports were used only once; if they change each time, as in FTP, TFTP or RPC, allow their range",
+        "some high ports were used only once; if the application picks a new port each time, as \
+         FTP, TFTP and RPC do, allow its whole port range",
     ),
 ];
 
@@ -54,7 +55,7 @@ impl<'s> Evidence<'s> {
             } else if scans.is_probe(exchange) {
                 omitted.entry("of a port scan").or_default()
             } else if handovers.is_leftover(exchange) {
-                omitted.entry("that a former owner has opened").or_default()
+                omitted.entry("that a former owner of the node opened").or_default()
             } else if !exchange.pairs().any(can_name) {
                 evidence.nameless.push(exchange);
                 omitted
@@ -93,9 +94,9 @@ impl<'s> Evidence<'s> {
         let formers =
             hosts.filter_map(|host| evaluator.recording.former(host)).filter(|it| !it.is_continued);
         let names = BTreeSet::from_iter(formers.map(|former| &former.node.name));
-        let text = "these nodes had another owner or other tags, and the suggested rules allow their \
-             earlier traffic only for the former owner or tags; check that they keep the access \
-             they need";
+        let text = "these nodes had another owner or other tags when their traffic was recorded. The \
+             suggested rules name the former owner or tags, so check that the nodes keep the \
+             access they need";
         (!names.is_empty()).then(|| format!("{text}: {}", name_all(names.iter())))
     }
 }

@@ -55,7 +55,8 @@ pub fn suggest(names: &Names<'_>, recording: &Recording, now_ms: u64) -> v1::Pol
     if recording.is_lost(names.tenant) {
         let cause = "flow logs are missing for a part of this period, so the policy is unchanged";
         return suggester.unchanged(vec![format!(
-            "{cause}; use --since to start after the gap, which ignores the earlier traffic"
+            "{cause}; use --since to start after the gap; traffic before that time then gets no \
+             rule"
         )]);
     }
     if evidence.connections.is_empty() && evidence.pings.is_empty() {
@@ -300,7 +301,10 @@ impl<'s> Suggester<'s> {
             .filter_map(|it| Some(format!("{} ({})", it.rule.name, excess.example(it)?)));
         let wide = name_all(Vec::from_iter(wide).iter());
         (!wide.is_empty()).then(|| {
-            format!("rules that open more than was recorded, each with an example: {wide}")
+            format!(
+                "rules that open more than was recorded (review them; an example of the extra \
+                 access follows each name): {wide}"
+            )
         })
     }
 

@@ -109,7 +109,7 @@ fn a_scan_gets_no_rule_but_the_scanners_real_traffic_does() {
     let warnings = check(&company, &expected);
     assert!(warnings.contains("30 conversations of a port scan: eve-1 to db-1"), "{warnings}");
     assert!(warnings.contains("1 conversation with too many ports"), "{warnings}");
-    assert!(warnings.contains("their service was down: ci-1 to nas"), "{warnings}");
+    assert!(warnings.contains("like syslog: ci-1 to nas"), "{warnings}");
 }
 
 #[test]
@@ -118,7 +118,7 @@ fn a_port_that_may_change_each_time_has_a_warning() {
     company.record("eve-1 db-1 udp/46401");
     company.recording.exchanges[0].connections = 1;
     let warnings = check(&company, &["eve-to-db allow udp/46401 from user:eve to tag:db"]);
-    assert!(warnings.contains("allow their range: eve-1 to db-1"), "{warnings}");
+    assert!(warnings.contains("allow its whole port range: eve-1 to db-1"), "{warnings}");
 }
 
 #[test]

@@ -14,7 +14,7 @@ fn a_rule_is_unused_only_if_its_traffic_would_have_been_recorded() {
         (db, "web db-1 tcp/5432", &[][..], "used: web to db-1 on tcp/5432"),
         (db, "web db-1 icmp", &[], "used: only pings"),
         (db, "web db-1 tcp/22, web db-1 tcp/5432 denied", &[], "unused"),
-        (db, "web db-1 many", &[], "unknown: it may apply to web to db-1 on many ports"),
+        (db, "web db-1 many", &[], "unknown: the rule may apply to web to db-1 on many ports"),
         (db, "", &["web", "web-2"], "unused"),
         (db, "", &["web", "db-1"], "unknown: records are missing between db-1, web"),
         (own, "", &["ann-1", "bob-1"], "unused"),

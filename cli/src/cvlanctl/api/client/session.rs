@@ -89,7 +89,8 @@ impl Client {
                 Err(failure) if failure.code == "no_leader" => {
                     print_message(
                         "warning: the cluster has no leader, so the logout is not recorded, and \
-                         controllers may accept this session until it expires",
+                         controllers may accept this session until it expires; if it may be \
+                         stolen, run `cvlanctl user logout NAME` once a leader is elected",
                     );
                 }
                 Err(failure) => return Err(failure),

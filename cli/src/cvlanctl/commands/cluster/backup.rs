@@ -60,8 +60,8 @@ impl Backup {
         check_target(&self.to)?;
         if self.to == Path::new("-") {
             return Err(Failure::usage(
-                "a backup must be written to a file so that it can be resumed; encrypt the file \
-                 afterwards",
+                "a backup must be written to a file so that it can be resumed; specify a file \
+                 name instead of -",
             ));
         }
         let verifiers = keys(self.keys.as_deref())?;
@@ -215,7 +215,7 @@ async fn fetch(
     }
     let interrupted = |why: &str| {
         Failure::new("unreachable", format!("the backup was interrupted: {why}")).hint(
-            "run the same command to resume; it reports the reason if you no longer have access",
+            "run the same command to resume; if you have lost access, that command reports why",
         )
     };
     while let Some(chunk) =

@@ -122,8 +122,9 @@ impl Replace {
                          previous one: cvlanctl cluster ca retire"
                     }
                     _ => {
-                        "these machines switch when they come online (on version 0.1, when they \
-                         are updated); to list them again: cvlanctl cluster ca status"
+                        "these machines switch to the new certificate authority when they come \
+                         online, but those on version 0.1 need an upgrade first; to list them \
+                         again: cvlanctl cluster ca status"
                     }
                 });
                 return Ok(());

@@ -82,7 +82,10 @@ pub async fn resolve_id(
     if (noun.name, target) == ("domain", ".") {
         let id = resolve_name(client, noun, t, target).await?;
         return id.ok_or_else(|| {
-            Failure::new("domain_not_found", "this tenant has never had the domain .")
+            Failure::new(
+                "domain_not_found",
+                "this tenant has never had the root domain \".\" as a split DNS domain",
+            )
         });
     }
     match noun.get_id(client, t, target).await {

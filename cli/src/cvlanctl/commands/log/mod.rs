@@ -112,8 +112,8 @@ async fn repair_time(mut client: Client, yes: bool) -> Result<(), Failure> {
     confirm("reset the log's time to the clock", yes)?;
     client.fetch(LogTimeRepair).await?;
     print_message(
-        "the log's time has been reset to the clock; check `cvlanctl token list` for tokens that \
-         expire too late",
+        "the log's time has been reset to the clock; tokens created while it was ahead stay \
+         valid longer than intended, so check `cvlanctl token list`",
     );
     Ok(())
 }

@@ -193,7 +193,8 @@ impl Prove {
         let (size, signed) = verify_tree_head(&proof, &verifiers)?;
         if self.size.is_some_and(|requested| requested != size.size) {
             return Err(differs(format!(
-                "the controller's response covers {} events, not the requested number",
+                "the controller's response covers {} events, not the requested number, so the \
+                 proof is rejected; try another controller",
                 size.size
             )));
         }
@@ -204,7 +205,11 @@ impl Prove {
         {
             return Err(Failure::new(
                 "proof_wrong",
-                format!("the controller's inclusion proof for event {} is invalid", self.seq),
+                format!(
+                    "the controller's inclusion proof for event {} is invalid; check that \
+                     controller with `cvlanctl log verify`",
+                    self.seq
+                ),
             ));
         }
         let consistent_with = verify_consistency(client, &size, &held).await?;
@@ -232,7 +237,8 @@ fn verify_tree_head(
     let head = TreeHead::parse(note.text()).map_err(|e| invalid(&e))?;
     if head.size != proof.size || head.root != hash(&proof.root, "root")? {
         return Err(invalid(
-            &"the log's signed length and root hash differ from those in the controller's proof",
+            &"the log's signed length and root hash differ from those in the controller's \
+                 proof, so the proof is rejected; try another controller",
         ));
     }
     let signers = match verifiers {

@@ -92,7 +92,7 @@ fn ssh_source(node: &Node) -> &str {
         "shared" => {
             "shared: containers can use a new SSH rule until this machine receives it; upgrade CVLAN"
         }
-        "refused" => "refused: upgrade CVLAN and restart cvland there",
+        "refused" => "refused: upgrade CVLAN and restart cvland on this machine",
         other => other,
     }
 }

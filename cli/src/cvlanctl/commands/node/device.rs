@@ -59,8 +59,8 @@ impl ConfigOptions {
             Ok(recorded) => return recorded,
             Err(failure) if is_unsupported(&failure) => {}
             Err(failure) => print_message(&format!(
-                "warning: the controller has not recorded this WireGuard file, so it may list the \
-                 device's configuration as outdated: {}",
+                "warning: the controller has not recorded this WireGuard file ({}). The file \
+                 works, but may be listed as outdated",
                 failure.detail
             )),
         }
@@ -393,7 +393,8 @@ impl Reissue {
         } else if node.config_state == "outdated" {
             print_message(&format!(
                 "{name} has an outdated WireGuard file, and this output lacks its private key. \
-                 For a complete file, {}. Add --mark-current if you insert the key yourself",
+                 For a complete file, {}. If you insert the key yourself, add --mark-current to \
+                 record the file as up to date",
                 new_file_advice(&node)
             ));
         }
@@ -509,9 +510,9 @@ fn warn_if_failed_over(gateway: &Gateway) {
     let Gateway { active, active_endpoint: at, endpoint, .. } = gateway;
     if !at.is_empty() && at != endpoint {
         print_message(&format!(
-            "warning: the gateway has failed over to vrouter {active} at {at}. This configuration \
-             has its usual address {endpoint}, so the device may not connect until the gateway \
-             fails back"
+            "warning: the gateway has failed over to vrouter {active} at {at}. This \
+             configuration has the gateway's usual address {endpoint}, so the device may not \
+             connect until the gateway fails back"
         ));
     }
 }

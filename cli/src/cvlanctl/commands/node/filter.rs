@@ -192,7 +192,11 @@ impl NodeFilter {
             _ => &[],
         });
         let unknown = excluded.find(|name| !cvlans.contains(name));
-        unknown.map_or(Ok(()), |name| Err(format!("not network: CVLAN {name:?} does not exist")))
+        unknown.map_or(Ok(()), |name| {
+            Err(format!(
+                "not network: CVLAN {name:?} does not exist; correct the name in the filter"
+            ))
+        })
     }
 
     /// Returns true if the filter matches text, such as a name that an owner can choose.

@@ -71,8 +71,10 @@ impl Import {
             return show(global, parsed);
         }
         if client.confirm_within.is_some() && batches(devices.clone()).len() > 1 {
-            return Err(several_writes("this file needs several batches")
-                .hint(format!("split it into files of at most {BATCH_SIZE} devices")));
+            return Err(several_writes(
+                "this file needs several batches, and each batch is a change",
+            )
+            .hint(format!("split it into files of at most {BATCH_SIZE} devices")));
         }
         let skipped = read - devices.len();
         let (created, failed) = add(client, t, devices).await;
@@ -187,7 +189,7 @@ async fn check(client: &mut Client, t: &str, devices: Vec<Device>) -> Result<(),
         print_message(&format!(
             "warning: the controller cannot check these devices together, so it checks each \
              batch of up to {BATCH_SIZE} separately; a conflict between batches may stop the \
-             import partway"
+             import partway; if so, correct the file and resume with --skip-existing"
         ));
     }
     for batch in batches {
@@ -197,8 +199,8 @@ async fn check(client: &mut Client, t: &str, devices: Vec<Device>) -> Result<(),
             // Older controllers do not support this field.
             Err(failure) if refuses_field(&failure.detail, "dryRun") => {
                 print_message(
-                    "warning: this controller is too old for a dry run; it validates devices \
-                     only when they are added",
+                    "warning: this controller is too old for a dry run; nothing was added, and \
+                     the real import may still reject some devices",
                 );
                 return Ok(());
             }
@@ -244,7 +246,7 @@ fn batch_failure(failure: Failure, batch: &[Device], created: usize, all: usize)
     let hint = match failure.is_uncertain() {
         true => format!(
             "devices {} to {} of {all} may have been added, and all earlier ones were; check \
-             before you retry",
+             before you retry, or resume with --skip-existing",
             created + 1,
             created + batch.len()
         ),

@@ -45,8 +45,8 @@ impl OwnerSessions {
         if !self.end_sessions {
             print_message(&format!(
                 "warning: a session of {names} may still be open on the machine, and a thief \
-                 could add devices with it; if the machine is lost or stolen, run `cvlanctl user \
-                 logout NAME`, or pass --end-sessions"
+                 could add devices with that session. If the machine is lost or stolen, run \
+                 `cvlanctl user logout NAME`, or pass --end-sessions"
             ));
             if !(may_ask && is_interactive() && ask_yes_no("end those sessions now")?) {
                 return Ok(());

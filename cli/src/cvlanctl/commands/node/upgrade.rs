@@ -175,7 +175,7 @@ impl Upgrade {
             }
         };
         if self.no_wait {
-            return Err(obstacle.hint("without --no-wait, cvlanctl runs the rollout itself"));
+            return Err(obstacle.hint("omit --no-wait, so that cvlanctl runs the rollout itself"));
         }
         print_message(&format!(
             "{}; cvlanctl runs this rollout itself, so leave it running: Ctrl-C stops the rollout",

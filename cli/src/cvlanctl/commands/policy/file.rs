@@ -63,7 +63,7 @@ impl Rule {
             &[("deny", &self.deny), ("from", &self.from), ("to", &self.to)]
         };
         let blank =
-            |key| format!("`{key}` of an allow needs a value; fill it in, or delete the key");
+            |key| format!("`{key}` of an allow rule needs a value; fill it in, or delete the key");
         for (key, list) in restrictions {
             if list.has_blank_item {
                 return Err(format!("`{key}` {BLANK_ITEM}"));

@@ -25,9 +25,9 @@ use std::collections::BTreeSet;
 /// A selector that matches no machine.
 pub const NO_MACHINE: &str = "0.0.0.0/32";
 
-const MEMBER_WARNING: &str = "the role member can no longer add, tag, group, enable or approve nodes that these SSH \
-     rules match, or create tokens for them; those commands fail with ssh_admin_required, so a \
-     tenantadmin must run them";
+const MEMBER_WARNING: &str = "users with the role member can no longer add, tag, group, enable or approve nodes that \
+     these SSH rules match, or create tokens for them; those commands fail with \
+     ssh_admin_required, so a tenantadmin must run them";
 
 /// `cvlanctl policy import`
 #[derive(Args)]
@@ -72,7 +72,8 @@ impl Import {
         Err(Failure::usage(sanitize(&format!(
             "{login} matches a user by name alone, not by e-mail address, so that user may be another person"
         )))
-        .hint("check the report, then omit --yes, or omit --apply and apply the printed file"))
+        .hint("check the matched users above, then omit --yes to confirm at the prompt; or omit \
+             --apply, correct the printed file and apply it"))
     }
 
     /// Compares an existing group with its `users` in the file. The import does not change the group.
@@ -99,7 +100,8 @@ impl Import {
         if let Some(add) = command("add", users.difference(&current).collect()) {
             if converted.excepts_from_ssh(name) {
                 let fault = format!(
-                    "group {name} lacks users that the file lists in it, so they would skip an SSH check (re-authentication)"
+                    "group {name} lacks users that the file lists in it, so those users would \
+                     skip an SSH check (re-authentication)"
                 );
                 return Err(Failure::usage(fault).hint(format!("run `{add}`")));
             }
@@ -123,7 +125,8 @@ impl Import {
         {
             print_message(
                 "the import adds no routes: add subnet routers and exit nodes with `cvlanctl \
-                 route add`, and --inbound if hosts in a subnet initiate connections",
+                 route add`. If hosts in a subnet initiate connections, add its route with \
+                 --inbound",
             );
         }
         if converted.ssh.iter().flatten().any(|rule| rule.accounts.iter().any(|it| it == NON_ROOT))

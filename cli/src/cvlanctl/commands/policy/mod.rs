@@ -505,7 +505,13 @@ impl PolicyClient<'_> {
         let mut findings = warnings(&policy);
         if deleted_tests > 0 {
             let tests = plural(deleted_tests, "test");
-            findings.insert(0, format!("this change deleted {tests}, because the file has none"));
+            findings.insert(
+                0,
+                format!(
+                    "this change deleted {tests}, because the file has none; if that was \
+                 unintended, undo it with `cvlanctl revert EVENT`"
+                ),
+            );
         }
         Ok(findings)
     }
@@ -550,8 +556,10 @@ impl PolicyClient<'_> {
                 let fault = format!(
                     "group {name} already exists, and its description is not {description}"
                 );
-                return Err(Failure::usage(fault)
-                    .hint("check that group's nodes; then give it that description, or omit --yes to confirm at the prompt"));
+                return Err(Failure::usage(fault).hint(
+                    "check that the group has the right nodes; then set its description as \
+                         shown, or omit --yes to confirm at the prompt",
+                ));
             }
             print_message(&format!(
                 "group {name} already exists; the rules use its members for {description}"
@@ -581,9 +589,9 @@ impl PolicyClient<'_> {
             Err(failure) if rejects_only_mode(&failure, &draft) => {
                 file = without_mode(file);
                 print_message(
-                    "warning: this cluster is too old for `routers: separate`, so subnets and the \
-                     internet behind a node count as that node; review the rules that allow access \
-                     to nodes with routes",
+                    "warning: this cluster is too old for `routers: separate`, so access to a \
+                     subnet router or exit node includes the subnets or the internet behind it; \
+                     review the rules that allow access to nodes with routes",
                 );
                 self.preview_file(&without_mode(draft), None).await?
             }

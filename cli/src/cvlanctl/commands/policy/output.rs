@@ -228,9 +228,9 @@ pub fn advise_on_routers(policy: &Policy) {
         count => format!("rules {names} and {} more name", count - RULES_NAMED_MAX),
     };
     print_message(&format!(
-        "hint: {rules} a router, and access to a router includes the subnets behind it and, for \
-         an exit node, the internet. `cvlanctl policy separate-routers --dry-run` shows how to \
-         control them separately."
+        "hint: {rules} a router, and access to a router includes the subnets behind it. Access \
+         to an exit node includes the internet. `cvlanctl policy separate-routers --dry-run` \
+         shows how to control them separately."
     ));
 }
 

@@ -150,8 +150,10 @@ impl PolicyClient<'_> {
         let is_single = subjects.values.len() == 1;
         if !is_single && !matches!(self.global.output, Format::Table | Format::Wide) {
             let detail = format!("{target} stands for several nodes or addresses");
-            return Err(Failure::usage(detail)
-                .hint("this output format shows only one of them; name it, or omit -o"));
+            return Err(Failure::usage(detail).hint(
+                "this output format shows only one result; specify a single node or \
+                     address, or omit -o",
+            ));
         }
 
         let mut all = Vec::new();

@@ -143,7 +143,8 @@ impl NewSshRule {
         ssh_rule_table(api.global, &policy).row(api.global, &created.unwrap_or_default())?;
         for account in typed.r#as.iter().filter(|it| is_likely_mistake(it)) {
             print_message(&format!(
-                "hint: the rule names an account called {account:?}; ACCOUNTS takes account names, own-name or non-root, and no ports"
+                "hint: the rule names an account called {account:?}, which may be a mistake; \
+                 ACCOUNTS takes Unix account names, own-name or non-root, but no ports"
             ));
         }
         Ok(warnings(&policy))

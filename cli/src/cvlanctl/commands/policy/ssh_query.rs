@@ -8,9 +8,10 @@ use clap::Args;
 use cvlan_proto::v1;
 
 /// The controller knows no uids, so its verdicts cannot reflect this.
-pub const NON_ROOT_HINT: &str =
-    "hint: on a machine, non-root omits system accounts such as postgres; name those in a rule";
-pub const OWN_NAME_HINT: &str = "hint: own-name works only if the server has an account with the user's name that is not a system account";
+pub const NON_ROOT_HINT: &str = "hint: on a machine, non-root omits system accounts such as postgres; to allow such an \
+     account, name it in an SSH rule";
+pub const OWN_NAME_HINT: &str = "hint: own-name works only if the server has an account with the user's name; system \
+     accounts do not count";
 
 /// The ports or the login that a query is about.
 #[derive(Args)]

@@ -169,8 +169,11 @@ impl<'a> Creator<'a> {
         (revoke, yes): (Revoke, bool),
     ) -> Result<(), Failure> {
         if self.client.confirm_within.is_some() {
-            return Err(Failure::usage("a rollback cannot restore a user or an API key")
-                .hint("omit --confirm-within"));
+            return Err(Failure::usage(
+                "a rollback cannot restore a user or an API key, so this deletion cannot have a \
+                 rollback timer",
+            )
+            .hint("omit --confirm-within"));
         }
         // An unavailable view must not keep a leaked credential alive, so its error is reported
         // last.
@@ -208,9 +211,11 @@ impl<'a> Creator<'a> {
     /// Disables the user, prints the result, and handles what the user created.
     pub async fn disable(mut self, (revoke, yes): (Revoke, bool)) -> Result<(), Failure> {
         if self.client.confirm_within.is_some() {
-            return Err(
-                Failure::usage("a rollback never enables a user").hint("omit --confirm-within")
-            );
+            return Err(Failure::usage(
+                "a rollback never enables a user, so disabling a user cannot have a \
+                     rollback timer",
+            )
+            .hint("omit --confirm-within"));
         }
         let question = format!("disable user {}", self.name);
         let revoke = self.confirm_demotion((&question, Scope::All), (revoke, yes)).await?;
@@ -438,7 +443,11 @@ impl<'a> Creator<'a> {
             print_message(&format!("{title}s of {} that {outcome}: {count}", self.name));
         }
         if failure.is_none() && !select(&list, scope, tiers).is_empty() {
-            failure = Some(Failure::new("limit_reached", "new credentials keep appearing"));
+            failure = Some(Failure::new(
+                "limit_reached",
+                "new credentials keep appearing while the listed ones are revoked; check \
+                 `cvlanctl events` for their creator",
+            ));
         }
         failure.map_or(Ok(()), |failure| Err(self.incomplete_error(failure)))
     }

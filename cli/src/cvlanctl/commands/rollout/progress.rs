@@ -35,7 +35,8 @@ pub fn describe(reason: Reason) -> Cow<'static, str> {
         Reason::Newer => "runs a newer version (--to VERSION downgrades)",
         Reason::NoAgent => "runs no agent",
         Reason::AgentTooOld => {
-            "version 0.1 cannot update itself (run the command of `cvlanctl token create --install` there)"
+            "version 0.1 cannot update itself (on the machine, run the command that `cvlanctl \
+             token create --install` prints)"
         }
         Reason::Offline => "offline",
         Reason::Disabled => "disabled",

@@ -39,7 +39,8 @@ impl Export {
     pub async fn run(self, global: &Global) -> Result<(), Failure> {
         let out = self.out.filter(|path| path != Path::new("-"));
         if out.is_some() && global.output == Format::Json {
-            return Err(Failure::usage("--out writes YAML").hint("redirect stdout to save JSON"));
+            return Err(Failure::usage("--out writes YAML, so it cannot be combined with -o json")
+                .hint("redirect stdout to save JSON"));
         }
         let mut client = Client::open(global)?;
         let t = client.select_tenant(global).await?;

@@ -42,7 +42,10 @@ impl PlanFile {
         };
         let plan: Self = serde_json::from_str(text).map_err(|error| unusable(error.to_string()))?;
         if plan.cvlan_plan != FORMAT {
-            return Err(unusable(format!("it has format {}", plan.cvlan_plan)));
+            return Err(unusable(format!(
+                "it has format {}, which this cvlanctl cannot read",
+                plan.cvlan_plan
+            )));
         }
         match plan.request.planned_at.parse::<Checkpoint>() {
             Ok(_) => Ok(plan),

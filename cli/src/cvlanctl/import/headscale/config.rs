@@ -33,8 +33,8 @@ const NOT_IMPORTED: [(&str, &str); 17] = [
     ("derp.paths", "the controllers are the only relays"),
     (
         "oidc.issuer",
-        "run `cvlanctl provider create` before the takeover, with the options of the other oidc \
-         settings; by default the provider admits every account",
+        "run `cvlanctl provider create` before the takeover, with the options that this report \
+         lists for the other oidc settings; by default the provider admits every account",
     ),
     (
         "oidc.allowed_domains",

@@ -26,7 +26,7 @@ pub const WIDER: &str = "wider";
 /// The kind in the report for a node that runs Tailscale SSH.
 pub const SSH: &str = "ssh";
 const SSH_NEEDS_RULES: &str =
-    "its Tailscale SSH will accept only the logins that the converted SSH rules allow";
+    "Tailscale SSH on this node will accept only the logins that the converted SSH rules allow";
 /// Leaves space for a numeric suffix.
 const STEM_MAX: usize = NAME_MAX - 8;
 
@@ -99,8 +99,11 @@ fn convert_nodes(
         parsed.node.ephemeral = ephemeral_keys.contains(&*row.auth_key_id);
         // A tag replaces the user's identity.
         if parsed.node.tags.is_empty() {
-            parsed.node.owner =
-                (*owners.get(&*row.user_id).ok_or("it has neither a user nor a tag")?).to_owned();
+            parsed.node.owner = (*owners.get(&*row.user_id).ok_or(
+                "it has neither a user nor a tag; assign one in Headscale, and repeat the \
+                     takeover",
+            )?)
+            .to_owned();
         }
         Ok(parsed)
     };
@@ -160,7 +163,12 @@ fn credentials_report(database: &Database) -> impl Iterator<Item = v1::TakeoverI
 fn wider_paths(policy: &Converted, rule: &Rule) -> Vec<v1::TakeoverItem> {
     let terms = rule.from.iter().chain(&rule.to).flat_map(|selector| selector.split('+'));
     let nodes = terms.filter(|term| term.parse::<IpNet>().is_ok());
-    let nodes = nodes.map(|term| format!("{term} matches its nodes over both IPv4 and IPv6"));
+    let nodes = nodes.map(|term| {
+        format!(
+            "{term} matches its nodes over both IPv4 and IPv6, so the rule also applies to their \
+         addresses of the other family"
+        )
+    });
 
     let subnets = rule.to.iter().filter_map(|selector| selector.strip_prefix("subnet:"));
     let public = subnets.filter(|name| match policy.subnets.get(*name) {

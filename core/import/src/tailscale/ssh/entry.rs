@@ -64,7 +64,8 @@ impl Nodes<'_> {
             self.kind != Kind::Personal || is_own || (is_general && source.kind == Kind::Personal);
         (!is_valid).then(|| {
             format!(
-                "{} to {} is skipped: Tailscale rejects this combination",
+                "{} to {} is skipped: Tailscale rejects this combination of SSH source and \
+                 destination",
                 source.word, self.word
             )
         })
@@ -141,7 +142,7 @@ fn parse_minutes(text: &str) -> Option<u64> {
 fn check_minutes(item: &SpannedValue) -> Result<Option<u64>, &'static str> {
     match (words(item, "action").next(), item.field("checkPeriod")) {
         (Some("accept"), None) => Ok(None),
-        (Some("accept"), Some(_)) => Err("checkPeriod needs the action check"),
+        (Some("accept"), Some(_)) => Err("checkPeriod is valid only with \"action\": \"check\""),
         (Some("check"), None) => Ok(Some(DEFAULT_CHECK_MINUTES)),
         (Some("check"), Some(period)) => match period.text().ok().and_then(parse_minutes) {
             Some(minutes @ 1..) => Ok(Some(minutes)),

@@ -117,9 +117,9 @@ impl<'p> Converter<'p> {
             }
             notes.extend(strict.iter().find(|it| logins.is_overruled(entry, it)).map(|other| {
                 format!(
-                    "SSH rule ssh-{} is narrowed, because the stricter ssh-{} can take precedence \
-                     for the same logins in Tailscale; check that the converted rules allow the \
-                     logins that you need",
+                    "SSH rule ssh-{} is narrowed, because in Tailscale the stricter rule ssh-{} \
+                     can override it; check that the converted rules allow the logins that you \
+                     need",
                     entry.number, other.number
                 )
             }));
@@ -151,7 +151,10 @@ impl<'p> Converter<'p> {
         if rules.is_empty() {
             self.note(
                 entry.part,
-                format!("SSH rule {name} is skipped: no login remains after conversion"),
+                format!(
+                    "SSH rule {name} is skipped: no login remains after conversion; if you need \
+                     these logins, add an SSH rule after the import"
+                ),
             );
         }
         let description = entry.part.description();
@@ -186,7 +189,7 @@ impl<'p> Converter<'p> {
                     }
                     _ => {
                         let why = "the converted rules may be stricter than Tailscale's for that \
-                            login";
+                             login; check it with `cvlanctl policy who NODE --ssh ACCOUNT`";
                         self.note(test, format!("the SSH test of {account:?} is skipped: {why}"));
                     }
                 }

@@ -233,7 +233,7 @@ fn ssh_entries_become_few_rules_and_each_difference_has_a_note() {
         (
             &["accept group:dev tag:a root", "check group:dev tag:b root"],
             &["group:dev > tag:a -tag:b root", "group:dev > tag:b root 12h"],
-            "ssh-1 is narrowed, because the stricter ssh-2",
+            "ssh-1 is narrowed, because in Tailscale the stricter rule ssh-2",
         ),
         (
             &["accept ann@ tag:a root,git", "check autogroup:admin tag:a root"],
