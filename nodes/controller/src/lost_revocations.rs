@@ -171,7 +171,10 @@ fn read_events(path: &Path, visit: &mut dyn FnMut(Event)) -> anyhow::Result<()> 
     for number in 1_u64.. {
         line.clear();
         let unreadable = || {
-            format!("line {number} is neither an event nor a record of an export, as JSON in UTF-8")
+            format!(
+                "line {number} is neither an event nor a record of an export; the file must have \
+                 one JSON object per line, in UTF-8"
+            )
         };
         if file.by_ref().take(LINE_MAX).read_line(&mut line).with_context(unreadable)? == 0 {
             break;

@@ -415,7 +415,7 @@ pub async fn reset_password(options: &Options, name: &str) -> anyhow::Result<Exi
 async fn change_password(core: &MemberRuntime, name: &str) -> anyhow::Result<String> {
     let head = core.log.head();
     let Some(user) = head.state.user_find(TenantId::default(), name) else {
-        bail!("global user {name:?} not found (hint: --name)");
+        bail!("global user {name:?} not found (hint: pass the name of a global user with --name)");
     };
     let password = password::generate();
     let password_hash =

@@ -23,8 +23,9 @@ pub async fn check(mut metrics: SocketAddr) -> anyhow::Result<ExitCode> {
         let is_ready = response.status().is_success();
         Ok::<_, reqwest::Error>((is_ready, response.text().await?))
     };
-    let (is_ready, text) =
-        request.await.with_context(|| format!("no controller is responding at {metrics}"))?;
+    let (is_ready, text) = request.await.with_context(|| {
+        format!("no controller is responding at {metrics}; check that cvlan-api is running")
+    })?;
     print!("{text}");
     Ok(if is_ready { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

@@ -73,7 +73,8 @@ fn migrate(force: bool) -> anyhow::Result<bool> {
         eprintln!("cvlan-api: the service needs root, because it may not work as the user {USER}:");
         obstacles.iter().for_each(|obstacle| eprintln!("  {obstacle}"));
         eprintln!(
-            "Grant that access, run `cvlan-api service-user`, and restart the service. --force skips these checks."
+            "Fix the problems above, run `cvlan-api service-user`, and restart the service. \
+             --force skips these checks."
         );
         return Ok(false);
     }

@@ -279,7 +279,8 @@ impl Port {
     fn with_clamped_mss(self) -> Self {
         if let Err(error) = SockRef::from(&self.socket).set_tcp_mss(TCP_MSS_MAX) {
             tracing::warn!(
-                "cannot clamp the TCP MSS, so some machines may fail to connect: {error}"
+                "cannot clamp the TCP MSS, so machines on a path with a low MTU may fail to \
+                 connect: {error}"
             );
         }
         self
@@ -696,8 +697,17 @@ impl Running {
             // leader.
             match tokio::time::timeout(TRANSFER_TIMEOUT, log.transfer(None)).await {
                 Ok(Ok(leader)) => tracing::info!(leader, "transferred leadership"),
-                Ok(Err(error)) => tracing::warn!(%error, "cannot transfer leadership"),
-                Err(_) => tracing::warn!("leadership transfer timed out"),
+                Ok(Err(error)) => {
+                    tracing::warn!(
+                        %error,
+                        "cannot transfer leadership before shutting down; writes pause until the \
+                         other voters elect a leader"
+                    )
+                }
+                Err(_) => tracing::warn!(
+                    "leadership transfer timed out during shutdown; writes pause until the other \
+                     voters elect a leader"
+                ),
             }
         }
         self.app.lifecycle.draining.send_replace(true);

@@ -84,7 +84,7 @@ pub fn run_for_root(args: &[&str], password: Option<&str>) {
     command.args(args).env("HOME", home).env_remove("XDG_CONFIG_HOME");
     command.envs(password.map(|password| ("CVLAN_PASSWORD", password)));
     if run(command.stdout(Stdio::null()).stderr(Stdio::null())).is_err() {
-        report!("cannot write root's context; run cvlanctl without sudo");
+        report!("cannot save the cvlanctl login for root; run cvlanctl without sudo");
     }
 }
 

@@ -87,8 +87,9 @@ impl GatewayOptions {
             && port_of(endpoint) != port.to_string()
         {
             report!(
-                "warning: {SETTINGS} has the endpoint {endpoint}, and setup keeps that file (hint: omit \
-                 --gateway-port, or change CVLAN_ENDPOINT there, restart {UNIT} and update each device's file)"
+                "warning: {SETTINGS} has the endpoint {endpoint}, and setup keeps that file, so \
+                 --gateway-port has no effect (hint: change CVLAN_ENDPOINT in that file, restart \
+                 {UNIT} and update each device's WireGuard file)"
             );
         }
         if let Some(dir) = &self.gateway_state {

@@ -116,7 +116,10 @@ impl Setup {
             restored?;
             // A restore repeats the first options, and logs in next, so this is no failure.
             if let Some(flag) = self.network.request().or(self.gateway.request()) {
-                report!("{flag} needs that login; then run this command again");
+                report!(
+                    "{flag} was not applied, because cvlanctl is not logged in; log in, then run \
+                     this command again"
+                );
             }
             return Ok(ExitCode::SUCCESS);
         }

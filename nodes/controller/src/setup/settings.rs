@@ -158,8 +158,9 @@ fn check_agreement(host: &str, given: &EnvFile, file: &EnvFile) -> anyhow::Resul
     for (name, _) in &given.0 {
         ensure!(
             given.get(name) == file.get(name),
-            "{SETTINGS} does not have this value of {name}, and setup keeps that file (hint: set \
-             {name} there and run `systemctl restart cvlan-api`, or omit the option)"
+            "{SETTINGS} does not have the value that you gave for {name}, and setup never changes \
+             that file (hint: set {name} in the file and run `systemctl restart cvlan-api`, or \
+             omit the option)"
         );
     }
 

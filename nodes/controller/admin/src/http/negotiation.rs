@@ -109,7 +109,8 @@ fn show_accounts_as_ports(results: &mut [PolicyTestResult]) {
 pub fn policy_for_client(headers: &HeaderMap, mut policy: Policy) -> Policy {
     let knows = |wanted| knows_feature(headers, wanted);
     if !knows("approvers") && policy.auto_approvers.take().is_some() {
-        let warning = "the policy has `autoApprovers`, which this cvlanctl neither shows nor changes; upgrade it";
+        let warning = "the policy has `autoApprovers`, which this cvlanctl neither shows nor changes; \
+             upgrade cvlanctl";
         policy.warnings.push(warning.to_owned());
     }
     if !knows("ssh") && (policy.ssh.is_some() || policy.tests.iter().any(|it| it.ssh.is_some())) {
@@ -124,12 +125,13 @@ pub fn policy_for_client(headers: &HeaderMap, mut policy: Policy) -> Policy {
         return policy;
     }
     if policy.subnets.is_some() || policy.routers.is_some() {
-        let warning = "the policy has `subnets` or `routers`, which this cvlanctl neither shows nor changes; upgrade it";
+        let warning = "the policy has `subnets` or `routers`, which this cvlanctl neither shows nor \
+             changes; upgrade cvlanctl";
         policy.warnings.push(warning.to_owned());
     }
     if policy.tag_owners.take().is_some() {
-        let warning =
-            "the policy has `tagOwners`, which this cvlanctl neither shows nor changes; upgrade it";
+        let warning = "the policy has `tagOwners`, which this cvlanctl neither shows nor changes; upgrade \
+             cvlanctl";
         policy.warnings.push(warning.to_owned());
     }
     Policy { subnets: None, routers: None, routers_named: None, failing_tests: None, ..policy }

@@ -89,7 +89,7 @@ impl Problem {
         Self::new(
             StatusCode::INTERNAL_SERVER_ERROR,
             "internal",
-            "internal controller error; see the controller's log",
+            "internal controller error; see the controller's process log",
         )
     }
 
@@ -230,8 +230,8 @@ impl From<HistoryError> for Problem {
                 StatusCode::GONE,
                 "history_gone",
                 format!(
-                    "this controller's history starts at event {first}; request events from \
-                     there on"
+                    "this controller's history starts at event {first}; request events from that \
+                     number on"
                 ),
             ),
             HistoryError::Damaged(_) => Self::internal(e),

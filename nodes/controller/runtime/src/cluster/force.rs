@@ -96,7 +96,8 @@ pub async fn force(action: Force, opening: &PreparedMember) -> Result<(), ForceE
         }
         Force::Apply(epoch) if identity.epoch != epoch => {
             return Err(ForceError::Rejected(format!(
-                "--force-new-cluster={epoch} is for another log; this log has epoch {}",
+                "--force-new-cluster={epoch} is for another log; this log has epoch {}. Omit the \
+                 value to see what would happen to this log",
                 found.epoch
             )));
         }

@@ -240,8 +240,8 @@ pub async fn run_reconciler(reconciler: Reconciler) {
             if let Err(error) = keys.members_write(now) {
                 tracing::warn!(
                     %error,
-                    "cannot save the cluster members' addresses in keys/, so the saved ones are \
-                     outdated; check the disk"
+                    "cannot save the cluster members' addresses in keys/, so a later `cvlan-api \
+                     rebuild` may use outdated ones; check the disk"
                 );
             }
         }

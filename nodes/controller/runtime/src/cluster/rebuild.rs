@@ -390,7 +390,13 @@ pub async fn serve(
              cause"
         );
     } else if !dry_run {
-        tracing::warn!(member, now = response.member_id, %source, "rebuilt a cluster member");
+        tracing::warn!(
+            member,
+            now = response.member_id,
+            %source,
+            "rebuilt a cluster member; it rejoins under a new id when it starts, and no action is \
+             needed here"
+        );
     }
     timeout(REQUEST_TIMEOUT, write_message(&mut stream, &response)).await??;
     stream.shutdown().await
@@ -451,7 +457,7 @@ async fn rebuild_member(
         Rebuild::Done(new_id) if head.members.voters.iter().any(|set| set.contains(&new_id.0)) => {
             let detail = format!(
                 "this member was already rebuilt as member {new_id}, which is a voter: this data \
-                 directory is an old copy"
+                 directory is an old copy. Use the data directory of member {new_id}"
             );
             Err(Problem::new(StatusCode::CONFLICT, "member_rebuilt", detail))
         }

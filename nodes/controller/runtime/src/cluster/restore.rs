@@ -174,7 +174,9 @@ async fn build_data_dir(
     std::fs::create_dir(dir).map_err(io(dir))?;
     let keys = copy_keys(keys_dir, dir)?;
     let mismatch = |e: &dyn std::fmt::Display| {
-        RestoreError::KeyMismatch(format!("the keys do not match each other: {e}"))
+        RestoreError::KeyMismatch(format!(
+            "the keys do not match each other: {e}; use an unchanged copy of one voter's keys/"
+        ))
     };
     let ca = load_ca(&keys)
         .map_err(|e| mismatch(&e))?
@@ -213,7 +215,7 @@ async fn build_data_dir(
             true => Ok(()),
             false => Err(format!(
                 "these keys belong to member {member}, which was not in the cluster when the \
-                 backup was taken"
+                 backup was taken; use the keys/ of a member that was a voter then"
             )),
         }
     };

@@ -94,7 +94,8 @@ impl RuntimeError {
                  this controller"
             }
             Self::OtherControllerRunning(_) => {
-                "rejoin that cluster: run `cvlanctl cluster remove`, then `cluster add`, and start this controller with the token"
+                "rejoin that cluster: run `cvlanctl cluster remove NAME`, then `cvlanctl cluster \
+                 add NAME`, and start this controller with the new join token"
             }
             Self::Joining => {
                 "start it again with the same --join-token, or use an empty --data-dir"

@@ -130,14 +130,15 @@ impl TreeHeadSigner {
     pub async fn handle_sign_request(&self, request: &TreeHeadRequest) -> Result<Note, Problem> {
         let epoch = self.log.head().epoch;
         if !self.log.votes() || request.epoch != epoch.to_string() {
-            let detail = "this member is not a voter of that log, so its signature would not count";
+            let detail = "this member is not a voter in the requested epoch, so its signature would not \
+                 count";
             return Err(Problem::new(StatusCode::CONFLICT, "not_a_voter", detail));
         }
         let busy = || {
             Problem::retry_later(
                 StatusCode::SERVICE_UNAVAILABLE,
                 "busy",
-                "too many concurrent signature requests",
+                "too many concurrent signature requests; try again",
                 1,
             )
         };

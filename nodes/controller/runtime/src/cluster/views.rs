@@ -177,8 +177,8 @@ impl ViewFeed {
         let behind = || {
             let (wanted, at) = (wanted.seq, self.checkpoint().seq);
             let detail = format!(
-                "this controller's view is at event {at}, but the log is at event {wanted}; try \
-                 again, or use another controller"
+                "this controller's view is at event {at}, but the log is at event {wanted}, so \
+                 the result would be outdated; try again, or use another controller"
             );
             Problem::retry_later(StatusCode::SERVICE_UNAVAILABLE, "view_behind", detail, 1)
         };

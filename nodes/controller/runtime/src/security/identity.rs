@@ -43,8 +43,9 @@ impl IdentityError {
     pub fn hint(&self) -> &'static str {
         match self {
             Self::Expired => {
-                "the controller was offline for too long; `cvlanctl cluster remove` and `add` \
-                 it, then join with an empty --data-dir"
+                "the controller was offline for too long; run `cvlanctl cluster remove NAME` and \
+                 `cvlanctl cluster add NAME`, then join with the new token and an empty \
+                 --data-dir"
             }
             Self::Keys(_) | Self::Ca(_) => {
                 "restore the file from a backup of keys/, or check its permissions"
@@ -68,7 +69,8 @@ pub fn ca_publish(data: &Path, export: Option<&Path>, ca: &Ca) -> Result<(), Key
         && let Err(error) = write_public(file, &pem)
     {
         tracing::warn!(
-            "--ca-export {}: {error}; name a file in a writable directory",
+            "--ca-export {}: {error}. The CA certificate was not exported; name a file in a \
+             writable directory",
             file.display()
         );
     }

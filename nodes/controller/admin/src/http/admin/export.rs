@@ -126,7 +126,11 @@ pub async fn handle_export(cx: CallContext) -> Result<Response, Problem> {
     };
     spawn(async move {
         if let Err(why) = writer.run(header, hidden).await {
-            tracing::warn!(why, "aborted an export");
+            tracing::warn!(
+                why,
+                "aborted an export of the audit log, so the client's file is incomplete; repeat \
+                 the export"
+            );
         }
     });
     let mut response = reply::bare(StatusCode::OK, &Output::read(&head, ()), body)?;
@@ -158,12 +162,20 @@ pub async fn backup(Call { cx, .. }: Call<op::BackupGet>) -> Result<Response, Pr
             // A backup contains all tenants' data, so stop as soon as the caller loses the
             // permission.
             if let Some(why) = abort_reason(&app, &session, &draining, Permission::ClusterWrite) {
-                break tracing::warn!(why, "aborted a backup");
+                break tracing::warn!(
+                    why,
+                    "aborted a backup download, so the client has no complete backup; download it \
+                     again"
+                );
             }
             match backup.chunk().await {
                 Ok(Some(chunk)) => {
                     if let Err(why) = sender.send(chunk).await {
-                        break tracing::warn!(%why, "aborted a backup");
+                        break tracing::warn!(
+                            %why,
+                            "aborted a backup download, so the client has no complete backup; \
+                             download it again"
+                        );
                     }
                 }
                 Ok(None) => {
@@ -171,7 +183,11 @@ pub async fn backup(Call { cx, .. }: Call<op::BackupGet>) -> Result<Response, Pr
                     // Release the history; the data in the response queue does not need it.
                     drop(backup);
                     if let Err(why) = sender.consumed().await {
-                        break tracing::warn!(%why, "aborted a backup");
+                        break tracing::warn!(
+                            %why,
+                            "aborted a backup download, so the client has no complete backup; \
+                             download it again"
+                        );
                     }
                     // Record it before the reader sees the end, so that a subsequent query reports
                     // this backup.
@@ -181,7 +197,11 @@ pub async fn backup(Call { cx, .. }: Call<op::BackupGet>) -> Result<Response, Pr
                     break;
                 }
                 Err(problem) => {
-                    break tracing::warn!(detail = %problem.detail, "aborted a backup");
+                    break tracing::warn!(
+                        detail = %problem.detail,
+                        "aborted a backup download, so the client has no complete backup; \
+                         download it again"
+                    );
                 }
             }
         }

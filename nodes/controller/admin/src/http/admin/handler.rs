@@ -214,7 +214,8 @@ impl RoutedRequest<'_> {
         // An older voter would close the connection, leaving the outcome unknown.
         if body.len() > BODY_MAX && self.app.log.head().feature_level < LEVEL_8 {
             let detail = format!(
-                "this controller is not a voter, and forwards at most {} KiB below feature level {LEVEL_8}; send the request to a voter",
+                "this controller is not a voter, and forwards only requests of up to {} KiB while \
+                 the cluster is below feature level {LEVEL_8}; send the request to a voter",
                 BODY_MAX >> 10
             );
             return Err(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "body_too_large", detail));

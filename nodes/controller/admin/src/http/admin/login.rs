@@ -119,7 +119,8 @@ fn log_failed_start(cx: &CallContext, provider: &Provider, problem: &Problem) {
         provider = &*provider.name,
         code = problem.code,
         cause = ?problem.detail,
-        "a login at an identity provider failed"
+        "a login at an identity provider failed to start; if the cause persists, check the \
+         provider's settings"
     );
 }
 

@@ -45,7 +45,8 @@ pub async fn run_archiver(app: Arc<App>, dir: PathBuf, interval: Duration) {
                 if last_error != why {
                     tracing::error!(
                         why,
-                        "failed to archive history before pruning; keeping it and retrying"
+                        "failed to archive history before pruning; the controller keeps the old \
+                         events in its log, and retries"
                     );
                 }
                 last_error = why;
@@ -82,8 +83,8 @@ async fn archive_once(app: &App, dir: &Path) -> Result<(), String> {
         tracing::error!(
             from = from.0,
             to = first_available.0 - 1,
-            "the archive has a gap: the events in this range no longer exist on any cluster \
-             member and were not archived; keep any older backup that has them"
+            "the archive has a gap: the events between `from` and `to` no longer exist on any \
+             cluster member and were not archived; keep any older backup that has them"
         );
         from = first_available;
     }

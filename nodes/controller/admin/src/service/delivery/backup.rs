@@ -96,8 +96,9 @@ impl Backup {
         if let Some(base) = &base {
             if upto.is_some_and(|upto| upto != head.seq.0) {
                 let detail = format!(
-                    "history starts at event {next}; a backup that includes the preceding \
-                     snapshot must extend to the latest event"
+                    "history starts at event {next}, and earlier events remain only as a \
+                     snapshot. A backup with that snapshot must extend to the latest event, so \
+                     request it without an end"
                 );
                 return Err(Problem::invalid("seq_within", detail));
             }
@@ -280,7 +281,11 @@ async fn backup_once(app: &Arc<App>, schedule: &Schedule) -> Result<(PathBuf, u6
     let problem_detail = |problem: Problem| problem.detail.into_owned();
     let mut backup = Backup::begin(app.clone(), 1, None).await.map_err(problem_detail)?;
     if !backup.signed {
-        return Err("too few voters were reachable to sign the backup".to_owned());
+        return Err(
+            "too few voters were reachable to sign the backup; check them with `cvlanctl cluster \
+             status`"
+                .to_owned(),
+        );
     }
     let (dir, retain, name_tag) = (schedule.dir.clone(), schedule.retain, name_tag(app));
     // Names sort chronologically, unless the log's time was repaired.
@@ -346,7 +351,10 @@ fn check_space(dir: &Path, data: &Path, backup_bytes: u64) -> io::Result<()> {
     let is_shared = dir.metadata()?.dev() == data.metadata()?.dev();
     let needed = backup_bytes + if is_shared { LOG_RESERVE_BYTES } else { 0 };
     if free < needed {
-        let text = format!("{} has {free} bytes free, but a backup needs {needed}", dir.display());
+        let text = format!(
+            "{} has {free} bytes free, but a backup needs {needed}; free some space on that disk",
+            dir.display()
+        );
         return Err(io::Error::new(io::ErrorKind::StorageFull, text));
     }
     Ok(())

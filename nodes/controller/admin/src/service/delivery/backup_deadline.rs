@@ -27,13 +27,13 @@ const POLL_LEAD_MS: u64 = 60_000;
 pub fn warning(app: &App) -> Option<String> {
     let remedy = match app.copies.backup_interval_s {
         None => {
-            "Set --backup-dir (CVLAN_BACKUP_DIR) on a controller for a daily one, or run \
+            "Set --backup-dir (CVLAN_BACKUP_DIR) on a controller for a daily backup, or run \
              `cvlanctl cluster backup` every week"
         }
         Some(_) if app.copies.backup_fails.load(Relaxed) => {
-            "This controller's backups fail, and its service log shows why"
+            "This controller's backups fail, and its process log shows why"
         }
-        Some(_) => "This controller is still writing one",
+        Some(_) => "This controller is still writing one; wait until it finishes",
     };
     let is_overdue = app.copies.backup_deadline_ms.load(Relaxed) <= now_ms();
     is_overdue.then(|| format!("no controller reports a recent backup. {remedy}"))

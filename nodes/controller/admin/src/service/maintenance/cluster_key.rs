@@ -45,8 +45,8 @@ pub async fn replace(Call { cx, .. }: Call<op::ClusterKeyRotate>) -> Reply {
     if let Err(problem) = distribute_key(app, &new).await {
         tracing::warn!(
             detail = %problem.detail,
-            "the cluster key was replaced, but sending it to the voters again failed; check them \
-             with `cvlanctl cluster status`"
+            "the cluster key was replaced, but a controller that became a voter meanwhile may not \
+             have received the new key; check the voters with `cvlanctl cluster status`"
         );
     }
     Ok(app.written(&response, ()))

@@ -49,7 +49,7 @@ fn detected(app: &App) -> Vec<(&'static str, String)> {
             "clock",
             format!(
                 "this controller's clock reads {}, but most controllers' clocks read {theirs}; \
-             correct it. Until then this controller cannot be the leader",
+                 correct this controller's clock. Until then this controller cannot be the leader",
                 format_time(now_ms)
             ),
         ));
@@ -79,8 +79,9 @@ fn detected(app: &App) -> Vec<(&'static str, String)> {
     let browsers = app.security.certificates.get().into_iter().flatten();
     let is_missing = |one: &InUse| one.purpose == "browsers" && one.validity().is_none();
     if app.security.web_cert.is_none() && browsers.into_iter().any(is_missing) {
-        let message = "the --tls-cert and --tls-key files cannot be used; see this controller's log and \
-             fix them. Until then browsers warn about the web UI's certificate";
+        let message = "the --tls-cert and --tls-key files cannot be used; fix the cause that this \
+             controller's process log shows. Until then browsers warn about the web UI's \
+             certificate";
         detected.push(("page certificate", message.to_owned()));
     }
     for (purpose, validity) in certificates(app) {
@@ -88,8 +89,14 @@ fn detected(app: &App) -> Vec<(&'static str, String)> {
             let verb = if validity.to_ms <= now_ms { "expired on" } else { "expires on" };
             let remedy = match purpose {
                 "browsers" if app.security.web_cert.is_none() => "renew the --tls-cert file",
-                "ca" => "all other certificates expire with it",
-                _ => "automatic renewal has not succeeded; see this controller's log for the cause",
+                "ca" => {
+                    "all other certificates expire with it, so replace the certificate authority \
+                     with `cvlanctl cluster ca replace`"
+                }
+                _ => {
+                    "automatic renewal has not succeeded; see this controller's process log for \
+                     the cause"
+                }
             };
             let to = format_time(validity.to_ms);
             detected

@@ -227,18 +227,20 @@ fn gap_warning(cause: &str, gaps: &[&v1::FlowGap], queried: Queried) -> String {
         }
         GAP_SIZE_LIMIT => format!("flows before {until} were removed to limit the store's size"),
         GAP_CATCHING_UP if queried.has_refused => {
-            "agents may hold flows that this controller could not store; check its disk".to_owned()
+            "some flows may be missing, because this controller could not store the agents' \
+             reports; check its disk".to_owned()
         }
         GAP_CATCHING_UP => "this controller has not fetched all flows of the other controllers, so some may be missing".to_owned(),
         GAP_REFUSED => incomplete("the controller refused some records"),
         GAP_UNSENT => incomplete("reporting ended, possibly before the last records were sent"),
         GAP_CLOCK => format!(
-            "the clock of {names} was wrong between {since} and {until}, so its times may be inexact"
+            "the clock of {names} was wrong between {since} and {until}, so the times of its \
+             flows may be inexact"
         ),
         LOSS_CRASH => incomplete("the node stopped without saving its counters"),
         LOSS_SPOOL_FULL => incomplete("the node could not keep its unsent records"),
         LOSS_LIMIT => incomplete("there were too many conversations to record"),
-        _ => incomplete("there are too many conversations for one query; narrow it"),
+        _ => incomplete("there are too many conversations for one query; add a filter"),
     }
 }
 

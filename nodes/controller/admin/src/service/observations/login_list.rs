@@ -59,13 +59,16 @@ pub async fn list(Call { cx, .. }: Call<op::LoginList>) -> Reply<LoginRecordList
         scanned_query.scan(store)
     });
     let stored = stored.await.unwrap_or_else(|problem| {
-        warnings.push(format!("The stored logins are missing, because {}.", problem.detail));
+        warnings.push(format!(
+            "The stored logins are missing from this list, because {}.",
+            problem.detail
+        ));
         StoredMatches::default()
     });
     let unknown = query.user.clone().filter(|name| !has_user(&cx.head.state, tenant, name));
     let page = query.merge_page(stored, unstored);
     if let Some(name) = unknown.filter(|_| page.items.is_empty()) {
-        warnings.push(format!("No user is named {name:?} today."));
+        warnings.push(format!("No user is named {name:?} today. Check the spelling."));
     }
     Ok(cx.read(LoginRecordList { warnings, ..page }))
 }

@@ -45,7 +45,7 @@ fn select_only(
         ([], []) => Err(Problem::new(
             StatusCode::NOT_FOUND,
             "node_not_found",
-            format!("{subject} has no node"),
+            format!("{subject} has no node; specify a node or an address instead"),
         )),
         _ => {
             let all = nodes.iter().map(|node| node.name.to_string());

@@ -108,8 +108,8 @@ impl QueryEndpoint {
         for term in &selector.0 {
             match term {
                 Term::Internet if is_source => {
-                    let detail =
-                        "internet is a destination: exit nodes accept no inbound connections";
+                    let detail = "internet cannot be the source, because exit nodes accept no inbound \
+                         connections; specify a node or a subnet";
                     return Err(invalid(detail.to_owned()));
                 }
                 Term::Subnet(name) if !view.policy.subnets.contains_key(&**name) => {
@@ -171,8 +171,12 @@ impl QueryEndpoint {
         let carrier = if is_source { "inbound route" } else { "route or exit node" };
         if !coverage.via.is_empty() {
             let gaps = coverage.gaps.iter().take(RANGES_SHOWN_MAX);
-            let warning =
-                |gap| format!("no {carrier} covers {gap}, so it is excluded from the result");
+            let warning = |gap| {
+                format!(
+                    "no {carrier} covers {gap}, so that range is excluded from the result; \
+                     `cvlanctl route list` shows the routes"
+                )
+            };
             return Ok(gaps.map(warning).collect());
         }
         let unrouted =
@@ -206,7 +210,8 @@ fn translated_addresses(
         Some(format!("{published} behind {}", tenant.nodes.get(&route.via)?.name))
     });
     let published = Vec::from_iter(published.take(RANGES_SHOWN_MAX)).join(", ");
-    (!published.is_empty()).then(|| format!("its subnet is translated; use {published}"))
+    (!published.is_empty())
+        .then(|| format!("its subnet is translated to another prefix; use {published}"))
 }
 
 /// Names the longest advertised subnet route that contains `address` and awaits approval.
@@ -307,7 +312,10 @@ fn lock_warnings(tenant: &TenantState, end: &v1::PolicyNode) -> Vec<String> {
     let nodes = routers.chain(tenant.nodes.get(&NodeId::of(&end.id)));
     let locked = nodes.filter(|node| tenant.is_locked(node.id)).map(|node| &*node.name);
     let warning = |name: &str| {
-        format!("{name} is locked, and may drop traffic that the rules allow; see `cvlanctl why`")
+        format!(
+            "{name} is locked, and may drop traffic that the rules allow; check a connection with \
+             `cvlanctl why SOURCE DESTINATION`"
+        )
     };
     BTreeSet::from_iter(locked).into_iter().map(warning).collect()
 }
@@ -413,7 +421,9 @@ fn explain_addresses(
                      router, or share no CVLAN"
                 )
             }
-            false => format!("{from} reaches {to} without the tunnel"),
+            false => {
+                format!("{from} reaches {to} without the tunnel, so the access rules do not apply")
+            }
         };
         return Err(Problem::invalid("node_same", detail));
     }

@@ -131,7 +131,8 @@ fn plan(
             _ => format!("the routers of {prefix}"),
         };
         format!(
-            "rule {rule} matches only some of {nodes}; `routers: separate` cannot express that, so the new rules allow less"
+            "rule {rule} matches only some of {nodes}, which `routers: separate` cannot express, \
+             so the new rules allow less; review the access that is lost"
         )
     });
     let preview = Some(preview_proto(view, &after, &found, warnings.collect()));

@@ -13,9 +13,9 @@ pub(super) fn own_name_warnings(view: &View, [from, to]: [&Node; 2]) -> Vec<Stri
     let mut warnings =
         Vec::from_iter(rules.iter().find(|it| it.has_literal_own_name()).map(|rule| {
             format!(
-                "SSH rule {} is from version 0.4, so own-name in it means an account that is \
-                 literally called own-name. To make it mean the user name of the source's owner, \
-                 rename the rule",
+                "SSH rule {} is from version 0.4, so it treats own-name as an account that is \
+                 literally called own-name. To let users log in under their own user names \
+                 instead, rename the rule",
                 rule.name
             )
         }));
@@ -48,7 +48,7 @@ fn source_warning(view: &View, source: &Node) -> Option<String> {
 
 fn server_warning(server: &Node) -> String {
     let (cause, remedy) = match server.runs_agent() {
-        true => ("that needs an agent of 0.5 or later", "upgrade CVLAN there"),
+        true => ("own-name needs an agent of 0.5 or later", "upgrade CVLAN on that machine"),
         false => ("only an agent can recognise system accounts", NAME_ACCOUNT),
     };
     format!("{} refuses logins with `as: [own-name]`, because {cause}; {remedy}", server.name)

@@ -88,7 +88,11 @@ impl ReplayRequest {
             }
             Err(problem) if self.is_explicit => return Err(problem),
             Err(problem) => {
-                warnings.push(format!("the recorded traffic was not replayed: {}", problem.detail));
+                warnings.push(format!(
+                    "the recorded traffic was not replayed, so this preview does not show which \
+                     recent connections the change affects: {}",
+                    problem.detail
+                ));
             }
         }
         preview.warnings = Some(warnings.into());

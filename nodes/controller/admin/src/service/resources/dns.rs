@@ -64,7 +64,10 @@ pub(in crate::service) fn find<'a>(
     match (named.next(), named.next(), kind) {
         (Some(entry), None, _) => Ok(entry),
         (Some(_), Some(_), _) => {
-            let detail = format!("several CVLANs of this tenant have {text}; specify it by id");
+            let detail = format!(
+                "several CVLANs of this tenant have the DNS name {text}; specify the record or \
+                 domain by its id"
+            );
             Err(Problem::new(http::StatusCode::CONFLICT, "name_ambiguous", detail))
         }
         (None, _, NameKind::Record) => Ok(tenant.record_find(text)?),

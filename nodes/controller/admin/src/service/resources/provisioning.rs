@@ -80,8 +80,8 @@ pub async fn write(
             tenant = key.tenant.text(),
             api_key = &*key.name,
             user = &*key.creator_name,
-            "a disabled user's API key is still valid, except for managing users; delete the key, \
-             and give a new one to any script that uses it"
+            "a disabled user's API key is still valid, except for managing users; delete the key \
+             with `cvlanctl api-key delete`, and give a new key to the scripts that use it"
         );
     }
 
@@ -131,8 +131,9 @@ pub async fn delete_tokens(app: &App, actor: &Actor, own: TenantId) -> Result<()
 
 /// The usual remedy, to split the request, would disable the users of the other part.
 fn explain_size(problem: Problem) -> Problem {
-    let detail = "this sync changes too many existing users for one step; shorten the reason, or add \
-        their groups over several syncs. Never omit existing users, because they would be disabled";
+    let detail = "this sync changes too many existing users for one step; shorten the reason given for the \
+         audit log, or spread the group changes over several syncs. Never omit existing users, \
+         because they would be disabled";
     if problem.code == "too_large" { Problem { detail: detail.into(), ..problem } } else { problem }
 }
 

@@ -66,7 +66,8 @@ async fn write(cx: &CallContext, id: RolloutId, command: RolloutCommand) -> Repl
 /// Machines download their package from a controller, so its version is the only possible target.
 async fn packaged_version(app: &App, requested: &str) -> Result<String, Rejection> {
     let Ok(version) = tokio::fs::read_to_string(app.site.install.join("version")).await else {
-        let detail = "the controller has no agent packages, because it was not installed from a .deb or .rpm";
+        let detail = "the controller has no agent packages, because it was not installed from a .deb or \
+             .rpm; upgrade the machines without a rollout";
         return Err(Rejection::conflict("no_packages", detail));
     };
     let version = version.trim();

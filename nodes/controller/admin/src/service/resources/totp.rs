@@ -200,7 +200,11 @@ pub async fn enable(
     app.require_level(LEVEL_8)?;
     check_enrolment(user)?;
     let secret = parse_secret(&body.secret).ok_or_else(|| {
-        Problem::invalid("body_invalid", "send the secret that POST /me/totp/secret returned")
+        Problem::invalid(
+            "body_invalid",
+            "the TOTP secret is missing or invalid; send the secret that POST /me/totp/secret \
+             returned",
+        )
     })?;
     user::confirm_password(&cx, user, body.password).await?;
     let step = matching_step(&secret, &body.code, now_ms());

@@ -23,8 +23,8 @@ use url::Url;
 
 const URL_BYTES_MAX: usize = 2048;
 const SECRET_BYTES_MAX: usize = 1024;
-const GONE_PAUSE: &str =
-    "its receiver returned 410 Gone; set the URL again, or test it once the receiver is back";
+const GONE_PAUSE: &str = "its receiver returned 410 Gone; set the URL again, or run `cvlanctl webhook test` once the \
+     receiver is back";
 
 pub async fn list(Call { cx, .. }: Call<op::WebhookList>) -> Reply<v1::WebhookList> {
     let mut webhooks = Vec::from_iter(cx.head.state.webhooks_of(cx.tenant_id()).map(|it| &**it));
@@ -112,7 +112,9 @@ pub(super) async fn paused_with(
 }
 
 fn author_pause(webhook: &Webhook, state: &State) -> Option<String> {
-    webhook.lost_author(state).map(|cause| format!("{cause}; set the URL again, or delete it"))
+    webhook
+        .lost_author(state)
+        .map(|cause| format!("{cause}; set the URL again, or delete the webhook"))
 }
 
 fn find<'c>(cx: &'c CallContext, name: &str) -> Result<&'c Webhook, Problem> {

@@ -48,6 +48,6 @@ pub(super) async fn receive(
 }
 
 fn busy() -> Problem {
-    let detail = "the batch was not read; try again";
+    let detail = "the controller could not read this batch of flow logs; try again";
     Problem::retry_later(StatusCode::SERVICE_UNAVAILABLE, "busy", detail, 10)
 }

@@ -67,9 +67,8 @@ use std::time::Instant;
 
 /// Why a stream or poll is closed in favour of a newer one for the same node. A daemon that
 /// receives this is still running, so the newer one is not its own.
-const SUPERSEDED: &str = "another daemon is syncing as this node; if it runs on another machine, that machine has a \
-     copy of this one's state: remove the state directories of cvlan-ctrl and cvland there, and \
-     enrol it again";
+const SUPERSEDED: &str = "another daemon is syncing as this node. If it runs on a clone of this machine, remove the \
+     state directories of cvlan-ctrl and cvland on the clone, and enrol it again";
 
 /// A node that connected less than this long ago may not have reached its peers yet.
 const ONLINE_GRACE_MS: u64 = 10_000;
@@ -85,9 +84,9 @@ fn check_log_reverted(app: &Arc<App>, node: NodeId, have: Checkpoint) {
             let head = app.log.head().seq;
             tracing::error!(
                 %node,
-                "this machine has seen event {}, but the log ends at {head}; was the log \
-                 reverted to an older copy? Machines will miss new events up to that number. \
-                 Restoring a backup resyncs all of them (docs/backup.md)",
+                "a machine has seen event {}, but the log ends at {head}, so the log may have \
+                 been reverted to an older copy. Machines would then miss new events up to the \
+                 higher number. Restore a backup to resync all machines (docs/backup.md)",
                 have.seq
             );
         }

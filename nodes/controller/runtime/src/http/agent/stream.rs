@@ -59,9 +59,9 @@ pub const PROTOCOL: &str = "cvlan-sync/1";
 pub const WRITE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Sent to a machine from another epoch. Restoring a backup that predates the machine must not
 /// disable it permanently.
-const NODE_UNKNOWN_DETAIL: &str = "this controller was restored or forced into a new cluster from a state that predates this \
-     node; the machine retries periodically. To reconnect it immediately, remove /var/lib/cvlan \
-     and enrol with a new token";
+const NODE_UNKNOWN_DETAIL: &str = "this controller does not know this node, because it was restored or forced into a new \
+     cluster from an earlier state. The machine retries periodically. To reconnect it \
+     immediately, remove /var/lib/cvlan and enrol with a new token";
 /// How long the request of a disabled node waits. An agent allows 15 seconds for a response.
 const DISABLED_HOLD: Duration = Duration::from_secs(10);
 const DISABLED_POLL_INTERVAL: Duration = Duration::from_millis(200);

@@ -267,8 +267,9 @@ async fn follow_cluster_key(app: &Arc<App>) -> bool {
         Ok(Ok(has_key)) => {
             if !has_key {
                 tracing::error!(
-                    "the log's secrets are sealed under a cluster key that this member does not \
-                     have; run `cvlanctl cluster key replace` again to have another voter send it"
+                    "this controller cannot decrypt the secrets in the log, because it lacks the \
+                     current cluster key; run `cvlanctl cluster key replace` again to send a key \
+                     to every voter"
                 );
             }
             has_key

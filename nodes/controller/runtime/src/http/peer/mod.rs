@@ -154,9 +154,9 @@ async fn connection(
         *last_warning = Some(Instant::now());
         tracing::warn!(
             %address,
-            "a connecting controller does not trust this one; it belongs to another cluster, or \
-             to the cluster that this controller was separated from. Run `cvlanctl cluster \
-             status` there to list its members"
+            "a connecting controller does not trust this one, because it belongs to another \
+             cluster or to this controller's former cluster. To find out which, run `cvlanctl \
+             cluster status` against the connecting controller"
         );
     }
 }

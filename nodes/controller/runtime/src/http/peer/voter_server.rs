@@ -104,7 +104,13 @@ pub async fn serve(
         Ok(Err(RequestFailure::OutcomeUnknown(why))) => return Err(io::Error::other(why)),
         Ok(Err(RequestFailure::NotExecuted(problem))) => {
             let (member, code) = (peer.member, problem.code);
-            tracing::warn!(member, code, detail = %problem.detail, "rejected a cluster member's request");
+            tracing::warn!(
+                member,
+                code,
+                detail = %problem.detail,
+                "rejected a cluster member's request without executing it; if this repeats, check \
+                 that member with `cvlanctl cluster status`"
+            );
             VoterAnswer {
                 refused: code.to_owned(),
                 detail: problem.detail.into_owned(),

@@ -55,7 +55,10 @@ impl CertificateFiles {
     fn reload(&self, served: &LiveCertificate) -> String {
         match self.read() {
             Err(error) => {
-                return format!("the listener keeps its current certificate: {error}");
+                return format!(
+                    "cannot reload --tls-cert and --tls-key, so the listener keeps its current \
+                     certificate: {error}"
+                );
             }
             Ok(Loaded { certified, warnings }) if certified.cert != served.now().cert => {
                 warnings.iter().for_each(|warning| tracing::warn!("{warning}"));

@@ -35,7 +35,9 @@ pub struct Discovery {
 pub fn parse_endpoint(name: &str, url: Option<&str>) -> Result<Url, Problem> {
     let url = url.and_then(|url| Url::parse(url).ok());
     url.filter(|url| matches!(url.scheme(), "https" | "http")).ok_or_else(|| {
-        response_invalid(format!("the issuer's discovery document has no valid {name}"))
+        response_invalid(format!(
+            "the issuer's discovery document has no valid {name}; check the issuer's URL"
+        ))
     })
 }
 
@@ -128,8 +130,12 @@ impl Issuer {
     async fn fetch_keys(self: Arc<Self>) -> Result<KeySet, Problem> {
         let discovery = self.discover(DOCUMENT_MAX_AGE).await?;
         let url = parse_endpoint("jwks_uri", Some(&discovery.jwks_uri))?;
-        KeySet::parse(&self.fetcher.get(&url).await?)
-            .ok_or_else(|| response_invalid(format!("{url} contains no supported signing key")))
+        KeySet::parse(&self.fetcher.get(&url).await?).ok_or_else(|| {
+            response_invalid(format!(
+                "{url} contains no supported signing key; the issuer must publish an RSA, P-256, \
+                 P-384 or Ed25519 key"
+            ))
+        })
     }
 }
 

@@ -108,8 +108,8 @@ pub async fn key(
     {
         return Err(Problem::unauthorized(
             "proof_invalid",
-            "the proof that this vrouter holds the gateway's key is missing or invalid; fetch \
-             the challenge key from discover again",
+            "the proof that this vrouter holds the gateway's key is missing or invalid; repeat \
+             the discover request, and compute the proof with the challenge key that it returns",
         ));
     }
     let node = NodeId(uuid_sorted(now_ms()));

@@ -57,7 +57,8 @@ async fn redirect_while_stalled(app: &App, delay: Duration) {
         if is_due && may_have_quorum(&app.log.head().members, app.member, &stalled) {
             tracing::warn!(
                 why,
-                "this member's log is stalled; redirecting machines to other cluster members"
+                "this member's log is stalled; redirecting machines to other cluster members. \
+                 Check its disk and its connection to the other controllers"
             );
             last_round = Some(Instant::now());
             let round = RedirectRound::default();

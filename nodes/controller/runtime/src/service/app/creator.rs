@@ -60,7 +60,10 @@ pub async fn of_one(
     match of(app, state, tenant, std::iter::once(id)).await {
         Ok(mut creators) => creators.remove(&id),
         Err(problem) => {
-            tracing::warn!("cannot show the creator of {id}: {}", problem.detail);
+            tracing::warn!(
+                "cannot look up the creator of {id}, so the response omits the creator: {}",
+                problem.detail
+            );
             None
         }
     }

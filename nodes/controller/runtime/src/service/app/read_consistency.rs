@@ -92,7 +92,8 @@ impl App {
             && at_least.epoch != head.epoch
         {
             let detail = format!(
-                "this log has epoch {}; discard any checkpoint or cached state from another epoch",
+                "the requested checkpoint is from another cluster or from before a restore; this \
+                 log has epoch {}. Discard the checkpoint and any cached state",
                 head.epoch
             );
             return Err(Problem::new(StatusCode::PRECONDITION_FAILED, "epoch_other", detail));
@@ -104,8 +105,11 @@ impl App {
         self.linearize().await?;
         let head = self.log.head();
         if let Some(beyond) = required.at_least.filter(|c| c.seq > head.seq) {
-            let detail =
-                format!("event {} does not exist yet; the log is at {}", beyond.seq, head.seq);
+            let detail = format!(
+                "event {} does not exist yet; the log is at {}. Use a checkpoint that this \
+                     cluster returned",
+                beyond.seq, head.seq
+            );
             return Err(Problem::invalid("checkpoint_beyond", detail));
         }
         Ok(head)

@@ -31,8 +31,8 @@ impl App {
             return problem;
         }
         let detail = format!(
-            "{DISK_FULL}: this controller's lists are stale until its data directory has free \
-             space"
+            "{DISK_FULL}: this controller cannot serve current data until you free some space in \
+             its data directory"
         );
         Problem::retry_later(StatusCode::SERVICE_UNAVAILABLE, "disk_full", detail, 5)
     }

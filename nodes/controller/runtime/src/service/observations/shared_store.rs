@@ -167,7 +167,8 @@ impl StoreFile {
     fn fail(&self, error: impl Display) -> Problem {
         *self.failed_at.lock() = Some(Instant::now());
         let failure = format!(
-            "the store of flows and logins in {} fails: {error}; see docs/reference/flows.md",
+            "the store of flows and logins in {} fails: {error}. This controller may be unable to \
+             record or list them; see docs/reference/flows.md",
             self.data.join(DIR).display()
         );
         if self.failure.lock().replace(failure.clone()).as_ref() != Some(&failure) {

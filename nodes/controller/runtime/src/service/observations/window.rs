@@ -21,7 +21,10 @@ pub fn parse(
     let until_ms = until_ms.unwrap_or(u64::MAX).min(now_ms + CLOCK_TOLERANCE_MS);
     if since_ms > until_ms {
         let [since, until] = [since_ms, until_ms.min(now_ms)].map(rfc3339);
-        let detail = format!("the range starts at {since}, which is after its end at {until}");
+        let detail = format!(
+            "the time range starts at {since}, which is after its end at {until}; choose an \
+             earlier start"
+        );
         return Err(Problem::invalid("moment_invalid", detail));
     }
     Ok(Window { since_ms, until_ms })

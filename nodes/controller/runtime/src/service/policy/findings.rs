@@ -235,7 +235,11 @@ pub async fn cluster_warnings(
     };
     let mut warnings: Vec<String> = counts.iter().take(TENANTS_SHOWN_MAX).map(warning).collect();
     if counts.len() > TENANTS_SHOWN_MAX {
-        warnings.push(format!("{} tenants have failing policy tests", counts.len()));
+        warnings.push(format!(
+            "{} tenants have failing policy tests in total; run `cvlanctl -t TENANT policy check` \
+             for those that are not named here",
+            counts.len()
+        ));
     }
     warnings
 }

@@ -28,28 +28,28 @@ pub fn login_warnings(names: &Names<'_>, sources: &[&Node], servers: &[&Node]) -
 fn source_warning(names: &Names<'_>, node: &Node, trusting: Option<&Node>) -> Option<String> {
     let effect = match names.state.ssh_source(names.tenant, node) {
         SshSource::Vouches if names.tenant.lacks_ssh_rule(node.id) => &format!(
-            "has not received its SSH rule yet, so {} refuses its logins by SSH rules; check that \
-             it is connected to a controller",
+            "has not received its SSH rule yet, so {} refuses the logins that the rule allows; \
+             check that the source machine is connected to a controller",
             trusting?.name
         ),
         SshSource::Vouches => return None,
         SshSource::Refused => {
-            "cannot log in by identity (by SSH rules, without a key), because its agent cannot \
-             stop its containers from logging in as this machine; upgrade CVLAN and restart \
-             cvland there"
+            "cannot log in by identity (by SSH rules, without a key), because its agent is too \
+             old to tell the machine's own connections from those of its containers; upgrade \
+             CVLAN and restart cvland on that machine"
         }
         SshSource::Shared if node.runs_agent() => {
-            "shares its identity until it is upgraded, because it runs an agent of 0.4. Its \
-             containers can log in by a new SSH rule until the machine has received that rule; \
-             upgrade CVLAN and restart cvland there"
+            "shares its identity until it is upgraded from 0.4: after you add an SSH rule, its \
+             containers can log in as the machine until the rule reaches its agent. Upgrade CVLAN \
+             and restart cvland on that machine"
         }
         SshSource::Shared if node.reached == Reached::Directly => {
-            "shares its identity with the hosts behind its NAT: they can log in as this node, \
-             because it has no agent to tell their connections from its own"
+            "has no agent, so any host behind its NAT can log in by SSH as this node. If it \
+             forwards traffic for untrusted hosts, exclude it from the SSH rules"
         }
         SshSource::Shared => {
-            "shares its identity with any later holder of its address, which could then log in by \
-             SSH as this node; upgrade its gateway's vrouter"
+            "is identified only by its address, so a node that later gets this address could log \
+             in by SSH as this node; upgrade the vrouter that hosts its gateway"
         }
     };
     Some(format!("{} {effect}", node.name))
@@ -59,7 +59,10 @@ fn server_warning(tenant: &TenantState, node: &Node) -> Option<String> {
     let name = &node.name;
     Some(match tenant.ssh_server(node) {
         (SshServerState::On, _) => return offline_warning(tenant, node),
-        _ if !node.has_client() => format!("{name} has no agent, so it cannot apply SSH rules"),
+        _ if !node.has_client() => format!(
+            "{name} has no agent, so it cannot apply SSH rules; install the agent on it, or log \
+             in with SSH keys"
+        ),
         (SshServerState::Unknown, cause) => format!("the SSH state of {name} is unknown: {cause}"),
         (state, cause) => format!("SSH is {} at {name}: {cause}", state.as_str()),
     })

@@ -134,7 +134,7 @@ impl Sink {
     pub fn problem(&self) -> Option<String> {
         let refusals = self.messages().filter(|counts| counts.refused > 0).map(|counts| {
             let refused = plural(counts.refused as usize, "refused message");
-            format!("skipped {refused}; for the last one {}", counts.last_refusal)
+            format!("skipped {refused}; at the last refusal, {}", counts.last_refusal)
         });
         self.last_error().or(refusals)
     }
@@ -146,7 +146,14 @@ impl Sink {
 
     fn record_refusal(&self, id: &str, why: &str) {
         let (sink, number) = (self.name(), self.number);
-        tracing::warn!(sink, number, id, why, "skipping a message that the receiver has refused");
+        tracing::warn!(
+            sink,
+            number,
+            id,
+            why,
+            "skipping a message that the webhook's receiver has refused; it is not sent again, so \
+             check the receiver's log"
+        );
         *self.last_error.lock() = None;
         let mut counts = self.messages.lock();
         counts.refused += 1;
@@ -162,7 +169,7 @@ impl Sink {
                 sink,
                 number,
                 last_error,
-                "the sink is not accepting events; they stay queued"
+                "the sink is not accepting events; they stay queued, and the controller retries"
             );
             *last = Some(last_error.to_owned());
         }
@@ -199,8 +206,8 @@ impl Sink {
             from,
             to,
             events,
-            "the sink will never receive these events; they were already trimmed from this \
-             controller's log"
+            "the sink will never receive the events between `from` and `to`, because they were \
+             already trimmed from this controller's log; delivery continues with the next event"
         );
         next
     }

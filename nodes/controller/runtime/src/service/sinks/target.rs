@@ -103,9 +103,10 @@ impl Target {
         match Self::parse_output(rest)? {
             _ if content.ecs && (content.logins || !content.flows) => Err(SinkError {
                 redacted: redact_invalid(text),
-                what: "the format ecs+ has only flows; write ecs+flows+, and use another sink for \
-                       logins or events"
-                    .into(),
+                what:
+                    "the format ecs+ supports only flows; write ecs+flows+, and use another sink \
+                     for logins or events"
+                        .into(),
             }),
             output if content.is_events() => Ok(output),
             Self::Webhook(_) => Err(SinkError {

@@ -342,7 +342,8 @@ pub async fn write(call: RawCall) -> Result<Response, Problem> {
     if let Err(problem) = Box::pin(write_display_name(&call, provider, &action)).await {
         tracing::warn!(
             code = problem.code,
-            "cannot store a display name from SCIM; the rest of the request was applied"
+            "cannot store a display name from SCIM, so the user keeps the previous one; the rest \
+             of the request was applied"
         );
     }
     let head = call.cx.app.log.head();

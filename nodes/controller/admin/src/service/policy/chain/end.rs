@@ -175,11 +175,12 @@ impl Addresses<'_> {
             ),
             None if chosen.is_some() => ok(format!("{name} is behind the exit node {via}")),
             None if sender.is_app() => unknown(format!(
-                "{name} is behind the exit node {via}, if {from} uses it; select it in the Tailscale app there"
+                "{name} is behind the exit node {via}, if {from} uses it; select it in the \
+                 Tailscale app on {from}"
             )),
             None => unknown(format!(
                 "{name} is behind the exit node {via}, if {from} uses it; to select it, run \
-                 `cvlancli exit {via}` there"
+                 `cvlancli exit {via}` on {from}"
             )),
         };
         Some(End { node: Some(exit), address: None, prefix: None, network: Some(network) })

@@ -35,7 +35,7 @@ impl LockCheck<'_> {
                 );
             }
             Some(true) if far.network.is_none() => return link,
-            Some(true) => format!("must also list the addresses behind {other}"),
+            Some(true) => format!("its lock file must also list the addresses behind {other}"),
             None => format!("this controller does not know whether it admits {other}"),
         };
         unknown(format!("{name} is locked, and {doubt}"))

@@ -222,7 +222,12 @@ fn check_path(
     if ends.iter().any(|node| node.reached == Reached::ThroughGateway) {
         return through_gateway(state, tenant, ends);
     }
-    let Some(app) = live else { return unknown("the log does not record paths between machines") };
+    let Some(app) = live else {
+        return unknown(
+            "the path at a past moment is unknown, because the log does not record paths between \
+         machines",
+        );
+    };
     let silent = |a: &Node, b: &Node| {
         let health = app.streams.health(a.id)?;
         let is_silent = health.unreached.iter().any(|name| **name == *b.name);
@@ -242,7 +247,9 @@ fn check_path(
         [None, None] if from.is_app() => {
             unknown(format!("an app reports no paths; run `tailscale ping {other}` on {name}"))
         }
-        [None, None] => unknown("neither has reported its path to the other to this controller"),
+        [None, None] => {
+            unknown("neither node has reported to this controller whether it reaches the other")
+        }
         _ => ok("no path problem is reported"),
     }
 }

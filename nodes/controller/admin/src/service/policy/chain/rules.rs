@@ -47,8 +47,9 @@ impl Connection<'_> {
         }
         if !path.iter().any(ignores) && source.is_app() {
             let warning = format!(
-                "app {} does not filter outbound traffic, and {} is a plain WireGuard device without a gateway; packets \
-                 pass if the rules allow any port between them",
+                "app {} does not filter outbound traffic, and {} is a plain WireGuard device \
+                 without a gateway, so neither enforces ports. All packets pass if the rules \
+                 allow any port between them",
                 source.name, destination.name
             );
             return (verdict, Some(warning));

@@ -266,7 +266,10 @@ async fn bulk_dry_run(
 ) -> Result<Output<v1::NodeBulkResponse>, Problem> {
     let count = items.len();
     if in_batches && count > DRY_RUN_DEVICES_MAX {
-        let detail = format!("{count} devices; a dry run accepts at most {DRY_RUN_DEVICES_MAX}");
+        let detail = format!(
+            "{count} devices given, but a dry run accepts at most {DRY_RUN_DEVICES_MAX}; split \
+             the list"
+        );
         return Err(Problem::invalid("devices_count", detail));
     }
     let batches: Vec<Vec<NewNode>> = match in_batches && count > DEVICES_MAX {

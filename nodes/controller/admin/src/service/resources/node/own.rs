@@ -345,7 +345,8 @@ pub async fn verify(Call { cx, path, .. }: Call<op::OwnNodeVerify>) -> Reply<v1:
     own.app.require_level(LEVEL_10)?;
     let id = own.find(&path.node)?.id;
     let auth_time = cx.caller()?.session.auth_time.ok_or_else(|| {
-        let detail = "the time of this login is unknown; log in again. An identity provider must send the claim auth_time";
+        let detail = "the time of this login is unknown; log in again. If this repeats, ask your \
+             administrator to make the identity provider send the claim auth_time";
         Problem::new(StatusCode::FORBIDDEN, "login_too_old", detail)
     })?;
     let logged_in_ms = auth_time.saturating_mul(1000);

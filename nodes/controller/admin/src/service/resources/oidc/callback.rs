@@ -88,7 +88,13 @@ impl Callback {
         if let Some(error) = query.get("error") {
             return Err(provider_refused(error, query.get("error_description")));
         }
-        let missing = || response_invalid("the identity provider returned no code".to_owned());
+        let missing = || {
+            response_invalid(
+                "the identity provider returned no authorization code; log in again, or ask your \
+             administrator"
+                    .to_owned(),
+            )
+        };
         let exchange = CodeExchange {
             code: query.get("code").ok_or_else(missing)?,
             code_verifier: &self.login.code_verifier,

@@ -122,8 +122,9 @@ pub(super) fn read_login(
             tracing::warn!(
                 provider = &*provider.name,
                 ?subject,
-                "the identity provider omitted a user's groups because there are too many; the \
-                 user keeps the current groups, and only provisioned groups give a role"
+                "the identity provider omitted a user's groups because there are too many. The \
+                 user keeps the current groups, and only provisioned groups give a role. Make the \
+                 provider send fewer groups, or provision them by SCIM"
             );
             None
         }

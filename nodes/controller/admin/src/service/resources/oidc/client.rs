@@ -121,8 +121,12 @@ pub(super) async fn exchange_code(
     if let Some(body) = TokenErrorBody::of(&response) {
         return Err(provider_refused(&body.error, body.error_description.as_deref()));
     }
-    let tokens = serde_json::from_slice(&response.body)
-        .map_err(|_| response_invalid(format!("{url} returned no ID token")))?;
+    let tokens = serde_json::from_slice(&response.body).map_err(|_| {
+        response_invalid(format!(
+            "{url} returned no ID token; ask your administrator to check that the provider's \
+             client uses OpenID Connect"
+        ))
+    })?;
     Ok((tokens, response.date_s))
 }
 

@@ -122,7 +122,8 @@ pub async fn redeem(
     attempt: &mut LoginAttempt,
 ) -> Result<Output<v1::LoginResponse>, Problem> {
     let invalid = || {
-        let detail = "this grant has expired, or belongs to another login; log in again";
+        let detail = "the code that completes this login has expired, or belongs to another login; log in \
+             again";
         Problem::unauthorized("grant_invalid", detail)
     };
     let (keys, mut head) = (app.security.cluster_keys.require()?, app.log.head());

@@ -39,8 +39,8 @@ pub(super) async fn record(
     {
         tracing::warn!(
             user = &*user.name,
-            "cannot disable a user whose login was refused: {}; disable the user with `cvlanctl \
-             user disable`",
+            "a user's login was refused, but disabling the user automatically failed: {}. The \
+             user's nodes keep their access until you run `cvlanctl user disable`",
             problem.detail
         );
     }

@@ -45,7 +45,8 @@ pub async fn check(Call { cx, .. }: Call<op::ZoneCheckGet>) -> Reply<v1::ZoneChe
     let is_superadmin = cx.caller()?.has_permission(Permission::ClusterWrite, TenantId::default());
     if let Some(text) = cx.query.get("resolver") {
         if !is_superadmin {
-            let detail = "only a superadmin may make the controller query another resolver";
+            let detail = "only a superadmin may make the controller query another resolver; repeat the \
+                 check without a resolver";
             return Err(Problem::new(StatusCode::FORBIDDEN, "forbidden", detail));
         }
         let address = text.parse().map_err(|_| {

@@ -71,7 +71,8 @@ impl Ticket {
         if now_ms() < ticket.expires_ms || is_confirmed || is_waiting(app, ticket.node_key).await {
             return Ok(ticket);
         }
-        let detail = "the app of this login link has stopped waiting; log in again in the app";
+        let detail = "this login link has expired, and the Tailscale app has stopped waiting for it; log \
+             in again in the app";
         Err(Problem::not_found("app_login_not_found", detail))
     }
 

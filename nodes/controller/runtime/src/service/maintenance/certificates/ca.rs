@@ -46,8 +46,9 @@ pub async fn retire_former(
         && let Err(problem) = revoke_tokens(app, meta, replaced_ms).await
     {
         tracing::warn!(
-            "some tokens of the former certificate authority are still listed, but no longer \
-             work; delete them. The automatic deletion failed: {}",
+            "some tokens of the former certificate authority no longer work, but could not be \
+             deleted automatically: {}. Remove them with `cvlanctl token delete`, or with \
+             `vrouter remove` or `cluster remove` for unused join tokens",
             problem.detail
         );
     }

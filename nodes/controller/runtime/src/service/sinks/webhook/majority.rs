@@ -52,7 +52,7 @@ pub(super) async fn request<Reply>(
         let Some(response) = pending.next().await else {
             return Err(
                 "cannot track which messages the webhook has sent, because no majority of the \
-                 voters is available"
+                 voters is available; delivery resumes when the cluster has a quorum"
                     .into(),
             );
         };

@@ -113,8 +113,9 @@ fn read_position(cursor: &SinkCursor) -> std::io::Result<Option<Position>> {
         tracing::error!(
             sink = cursor.sink,
             %error,
-            "ignoring this controller's corrupt record of which messages a webhook has sent; the \
-             other voters' copies apply, if there are any"
+            "ignoring this controller's corrupt record of which messages a webhook has sent. The \
+             other voters' copies apply; without any, the receiver may miss messages or get \
+             duplicates"
         );
     });
     Ok(stored.ok().map(|stored| stored.webhook))

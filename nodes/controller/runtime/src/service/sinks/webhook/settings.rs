@@ -173,7 +173,8 @@ pub fn check_tenant_type(text: &str) -> Result<(), String> {
     check_type(text)?;
     if CLUSTER_NOUNS.iter().any(|noun| text.starts_with(noun)) {
         return Err(format!(
-            "{text} concerns the cluster; only a webhook in the controllers' settings receives it"
+            "{text} concerns the cluster, so a tenant's webhook cannot receive it; omit this \
+             type, or add a webhook to the controllers' settings with --sink"
         ));
     }
     Ok(())

@@ -167,8 +167,8 @@ async fn send_messages(app: Arc<App>, webhook: Arc<Webhook>) {
     if let Some(detail) = undecided {
         tracing::warn!(
             %detail,
-            "a webhook is paused, because the controller cannot yet tell from the audit log \
-             whether the deletion of its API key stops it; retrying"
+            "a webhook is paused until the controller can read from the audit log when the API \
+             key that set its URL was deleted; retrying"
         );
         return sleep(RESTART_DELAY).await;
     }
