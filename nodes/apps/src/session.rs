@@ -34,8 +34,8 @@ use std::sync::Arc;
 
 /// The reason for an app whose keys belong to no node.
 pub const SIGNED_OUT: &str = "this app is not registered, or its node was deleted; log in again";
-const FILTER_TRUNCATED: &str =
-    "the access rules for this app are too large, so some allowed connections to it are dropped";
+const FILTER_TRUNCATED: &str = "the access rules for this app are too large, so some allowed connections to it are dropped; \
+     ask your administrator to simplify the rules";
 
 /// The inputs of a map.
 pub struct Sources<'a> {
@@ -279,7 +279,10 @@ impl MapSession {
         let ssh = self.ssh.warning.map(str::to_owned);
         let mut advertised = status.into_iter().flat_map(|it| &it.advertised_tags);
         let missing_tag = advertised.find(|tag| !node.tags.contains(tag)).map(|tag| {
-            format!("this app advertises tag:{tag}, but does not have it; log in again with --force-reauth, or ask your administrator")
+            format!(
+                "this app advertises tag:{tag}, but its node does not have that tag; log in again \
+                 with --force-reauth, or ask your administrator"
+            )
         });
         [cause, is_truncated.then(|| FILTER_TRUNCATED.to_owned()), ssh, missing_tag]
             .into_iter()

@@ -23,8 +23,8 @@ const CHECK_URL: &str = "https://controller.invalid/machine/ssh/check?source=$SR
 pub const UNPRIVILEGED: &str = "unprivileged";
 
 const NO_RULE: &str = "no SSH rule allows a login to this app, so port 22 refuses every login; to use sshd, run `tailscale set --ssh=false` on this app";
-const TRUNCATED: &str =
-    "the SSH rules for this app have too many sources, so some allowed logins to it are refused";
+const TRUNCATED: &str = "the SSH rules for this app have too many sources, so some allowed logins to it are refused; \
+     ask your administrator to simplify the rules";
 const NON_ROOT_OMITTED: &str = "SSH rules for non-root need Tailscale 1.102.5 or later; update this app, or name the accounts in the rules";
 
 /// Each condition changes only together with the node's record.

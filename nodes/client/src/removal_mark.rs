@@ -18,7 +18,7 @@ pub(crate) fn set() {
     if let Err(error) = state_file::write(&path(), "") {
         tracing::warn!(
             "cannot write {}: {error}; cvland may restore the removed node's tunnel at its next \
-             start",
+             start, so create that file with `touch`",
             path().display()
         );
     }

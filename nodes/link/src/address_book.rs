@@ -54,7 +54,11 @@ impl AddressBook {
         };
         let hosts = read().unwrap_or_else(|error| {
             if error.kind() != io::ErrorKind::NotFound {
-                tracing::warn!("ignoring {}: {error}", path.display());
+                tracing::warn!(
+                    "ignoring {}: {error}; this cache of the controllers' addresses is rebuilt \
+                     from DNS",
+                    path.display()
+                );
             }
             Hosts::default()
         });
@@ -86,7 +90,7 @@ impl AddressBook {
         {
             tracing::warn!(
                 "cannot write {}, so the next start depends on DNS to find the controllers: \
-                 {error}",
+                 {error}; check that its directory is writable and has free space",
                 path.display()
             );
         }

@@ -193,7 +193,10 @@ pub fn adopt_token_controllers(store: &mut Store, token: &str) -> Result<(), Sto
         Ok(token) if token.token().0 == enrolment.token_id => return Ok(()),
         Ok(token) => token,
         Err(error) => {
-            tracing::warn!("this machine is already enrolled, and its token is ignored: {error}");
+            tracing::warn!(
+                "this machine is already enrolled, and its token is ignored: {error}; remove the \
+                 invalid token from the settings of cvlan-ctrl"
+            );
             return Ok(());
         }
     };
@@ -215,7 +218,9 @@ pub fn trust_token(store: &mut Store, pin: &[u8], token_urls: &[String]) -> Resu
     {
         // The cluster may have rotated its CA while this machine was offline.
         tracing::warn!(
-            "the new token pins a different certificate authority, which this machine now trusts"
+            "the new token pins a different certificate authority, which this machine now trusts; \
+             this is expected after a CA rotation, and otherwise you should check where the token \
+             came from"
         );
         store.add_authority(&pin)?;
     }
@@ -280,7 +285,7 @@ pub async fn enrol(
                     (error, jittered(wait.min(REJECTED_BACKOFF.1)))
                 }
             };
-        tracing::warn!(%url, "enrolment failed: {error}");
+        tracing::warn!(%url, "enrolment failed: {error}; retrying");
         live.send_modify(|live| live.error = Some(error));
         sleep(wait).await;
     }
@@ -294,7 +299,7 @@ fn begin_enrolment(store: &mut Store, token: &ParsedToken) -> Result<Enrolment, 
         .ca_spki_sha256
         .as_slice()
         .try_into()
-        .map_err(|_| crypto("the token's CA hash is invalid"))?;
+        .map_err(|_| crypto("the token's CA hash is invalid; request a new token"))?;
     let in_progress = store.enrolment()?.filter(|in_progress| {
         in_progress.token_id == token.token().0 && in_progress.ca_pin == ca_pin
     });
@@ -364,7 +369,8 @@ async fn attempt(
     let discovered = discover(controller, url, tenant).await?;
     let challenge_key = discovered.challenge_key().ok_or_else(|| {
         AttemptError::Transient(
-            "the controller's discovery response has no challenge key, which enrolment needs"
+            "the controller did not send the challenge key that enrolment needs; check the \
+             controller's process log"
                 .to_owned(),
         )
     })?;
@@ -424,7 +430,9 @@ fn validate_slug(slug: &str) -> Result<&str, EnrolError> {
     if is_valid {
         Ok(slug)
     } else {
-        Err(EnrolError::Crypto("the token's tenant is not a valid slug".to_owned()))
+        Err(EnrolError::Crypto(
+            "the token contains an invalid tenant name; request a new token".to_owned(),
+        ))
     }
 }
 

@@ -146,8 +146,8 @@ fn set_tls(controller: &ControllerClient, identity: &Identity, pins: &[[u8; 32]]
     let set = tls.and_then(|tls| controller.set_tls(&tls).map_err(|error| error.to_string()));
     if let Err(error) = set {
         tracing::error!(
-            "cannot use the new certificate, so connections to controllers still use the \
-             previous one: {error}"
+            "cannot use the new certificate, so connections to controllers still use the previous \
+             one: {error}; restart this daemon before the previous certificate expires"
         );
     }
 }

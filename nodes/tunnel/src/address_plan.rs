@@ -105,8 +105,9 @@ impl fmt::Display for Conflict {
             ),
             Conflict::Tailnet(address) => write!(
                 f,
-                "a CVLAN node and a Tailscale node both have the address {address}, so this machine \
-                 cannot tell them apart; change it with `cvlanctl node update NODE --address ADDRESS`, or in Tailscale"
+                "a CVLAN node and a Tailscale node both have the address {address}, so this \
+                 machine cannot tell them apart; change one node's address with `cvlanctl node \
+                 update NODE --address ADDRESS`, or in Tailscale"
             ),
             Conflict::Peer(address) => write!(
                 f,
@@ -123,13 +124,16 @@ impl fmt::Display for Conflict {
             Conflict::Network { network, own } => write!(
                 f,
                 "the subnet {network} is routed through a CVLAN machine, but overlaps this \
-                 machine's local network {own}: packets for {own} stay local and bypass the CVLAN"
+                 machine's local network {own}: packets for {own} stay local and bypass the \
+                 CVLAN; to reach both, give the subnet another prefix with `cvlanctl route update \
+                 --as`"
             ),
             Conflict::Needed { network, address } => write!(
                 f,
                 "the subnet {network} is routed through a CVLAN machine, but contains {address}, \
                  a router, name server or controller that this machine needs: packets for that \
-                 address bypass the CVLAN"
+                 address bypass the CVLAN; to avoid that, give the subnet another prefix with \
+                 `cvlanctl route update --as`"
             ),
         }
     }

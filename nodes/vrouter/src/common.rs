@@ -112,7 +112,10 @@ impl Common {
                     LOOKUP_INTERVAL
                 }
                 Err(error) => {
-                    tracing::warn!("--endpoint {}: {error}", self.endpoint);
+                    tracing::warn!(
+                        "cannot resolve --endpoint {}: {error}; retrying",
+                        self.endpoint
+                    );
                     LOOKUP_RETRY_INTERVAL
                 }
             };

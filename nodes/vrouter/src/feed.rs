@@ -228,7 +228,8 @@ impl<G: GatewayPlane> DataPlane for Feeder<'_, G> {
 impl<'a, G: GatewayPlane> Feeder<'a, G> {
     pub fn new(gateway: &'a Gateway, plane: G, flow_log: Option<FlowLog>) -> Self {
         let endpoints = gateway.store.borrow().endpoints().unwrap_or_else(|error| {
-            tracing::warn!(cvlan = %gateway.name(), "cannot load peer endpoints, so peers must initiate handshakes: {error}");
+            tracing::warn!(cvlan = %gateway.name(), "cannot load the saved endpoints of peers: {error}; the gateway learns them again \
+                 when the peers initiate handshakes");
             BTreeMap::new()
         });
         let map = plane.network_map().clone();

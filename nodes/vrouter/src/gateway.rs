@@ -532,8 +532,12 @@ impl Gateway {
         let (controller, tenant) = (&self.common.controller, self.listed.borrow().tenant.clone());
         let discovered = discover(controller, url, &tenant).await?;
         let challenge = discovered.challenge_key();
-        let challenge = challenge
-            .ok_or_else(|| malformed("the controller's discovery response has no challenge key"))?;
+        let challenge = challenge.ok_or_else(|| {
+            malformed(
+                "the controller did not send the challenge key that is needed to register the \
+                 gateway's key",
+            )
+        })?;
         let shared = self.key.diffie_hellman(&PublicKey::from(challenge)).to_bytes();
         let public = PublicKey::from(&self.key).to_bytes();
         let (vrouter, cvlan) = (VRouterId(self.common.id), CvlanId(self.cvlan));

@@ -69,7 +69,7 @@ impl<P: VRouterPlane> Gateways<P> {
                     tracing::error!(
                         %cvlan,
                         "cannot start the gateway, because its saved state cannot be opened: \
-                         {error}"
+                         {error}; vrouterd retries when it reaches a controller"
                     )
                 }
             }
@@ -223,7 +223,8 @@ impl GatewayTask {
         drop((gateway, stop));
         if let Err(error) = task.await {
             tracing::error!(
-                "a gateway did not stop cleanly, and may not have saved its state: {error}"
+                "a gateway did not stop cleanly, and may not have saved its state: {error}; if \
+                 that gateway should still run, check it with `vrouterctl status`"
             );
         }
     }

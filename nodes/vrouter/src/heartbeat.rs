@@ -68,8 +68,9 @@ pub(crate) async fn activate_without_controller(
         sleep(STANDALONE_TIMEOUT).await;
         if was_unconfirmed && !common.may_activate_shared.get() {
             tracing::warn!(
-                "no controller is reachable; each gateway with two vrouters resumes its last role \
-                 here, active or standby"
+                "no controller is reachable, so this vrouter resumes its last role (active or \
+                 standby) for each gateway that it shares with another vrouter; it keeps trying \
+                 to connect"
             );
             activate_shared_gateways(common, running);
         }

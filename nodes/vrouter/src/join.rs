@@ -41,7 +41,10 @@ pub(crate) fn trust_new_token(
     let claims = match vrouter_token_parse(token) {
         Ok(claims) => claims,
         Err(error) => {
-            tracing::warn!("this vrouter has already joined; ignoring its invalid token: {error}");
+            tracing::warn!(
+                "this vrouter has already joined; ignoring its invalid token: {error}; remove the \
+                 token from the settings of vrouterd"
+            );
             return Ok(false);
         }
     };
@@ -89,7 +92,7 @@ pub(crate) async fn join(store: &mut Store, token: &str, endpoint: &str) -> Resu
         if let (true, ControllerError::Problem { code, detail, .. }) = (is_final, &error) {
             return Err(EnrolError::Refused { code: code.clone(), detail: detail.clone() });
         }
-        tracing::warn!(%url, "cannot join: {error}");
+        tracing::warn!(%url, "cannot join: {error}; retrying");
         sleep(backoff.wait()).await;
     }
     Err(EnrolError::NoUrl)

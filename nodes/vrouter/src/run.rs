@@ -72,7 +72,8 @@ fn mark_token_used(settings: &Settings) {
         && let Err(error) = std::fs::write(settings.socket.with_file_name("token-used"), "")
     {
         tracing::warn!(
-            "cannot remove the used join token from the settings: {error}; delete it there"
+            "cannot remove the used join token from the settings: {error}; delete \
+             CVLAN_JOIN_TOKEN from /etc/cvlan/vrouter.env"
         );
     }
 }

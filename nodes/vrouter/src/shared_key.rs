@@ -25,8 +25,10 @@ pub(crate) fn seal(
     key: &StaticSecret,
     to: &str,
 ) -> Result<GatewaySealedKeyRequest, String> {
-    let receiver =
-        public_key(to).ok_or("the other vrouter has not registered a valid encryption key")?;
+    let receiver = public_key(to).ok_or(
+        "the other vrouter has not registered a valid encryption key, so the gateway's key \
+             cannot be sent to it",
+    )?;
     let mut randomness = Ok(());
     let gateway = PublicKey::from(key);
     let sealed = hpke::seal(

@@ -97,7 +97,10 @@ impl Tools {
         let compared = self.vpp.as_ref().and_then(|vpp| vpp.status().last_reconciled);
         if let Some((at, calls)) = compared {
             let ago = at.elapsed().as_secs();
-            list.note = format!("VPP was last reconciled {ago} s ago, with {calls} API calls.");
+            list.note = format!(
+                "vrouterd last reconciled VPP with the desired state {ago} s ago, with {calls} \
+                 API calls."
+            );
         }
         list
     }

@@ -168,7 +168,10 @@ async fn run(args: &Args) -> Result<ExitCode> {
     // packets are delivered.
     let mtu = args.mtu.min(MTU_MAX);
     if mtu < args.mtu {
-        tracing::warn!("using MTU {mtu}: {} exceeds the tunnel's maximum", args.mtu);
+        tracing::warn!(
+            "using MTU {mtu}: {} exceeds the tunnel's maximum; lower --mtu to avoid this warning",
+            args.mtu
+        );
     }
     // Read before this process writes to the state directory.
     let run_mark = RunMark::read(&args.state_dir, SystemTime::now());
@@ -287,7 +290,10 @@ async fn start_proxy(
     // With the usual soft limit of 1,024, descriptors would run out before the connection table is full.
     let limit = getrlimit(Resource::Nofile);
     if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }) {
-        tracing::warn!("cannot raise the limit for open files: {error}");
+        tracing::warn!(
+            "cannot raise the limit for open files: {error}; the proxy may fail with many \
+             connections, so raise `ulimit -n` for cvland"
+        );
     }
     let dialer = Dialer::new(stack.clone(), cvland.dns_server(), published);
     let proxy = Proxy::listen(listen, dialer).await?;

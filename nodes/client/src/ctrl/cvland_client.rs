@@ -59,7 +59,7 @@ pub(crate) async fn connect(path: &Path) -> (Client, CvlandInfo) {
             Err(error) => {
                 let error = error.to_string();
                 if error != last_error {
-                    tracing::warn!("cvland: {error}; waiting for it");
+                    tracing::warn!("cvland: {error}; cvlan-ctrl waits until cvland responds");
                     last_error = error;
                 }
             }

@@ -208,10 +208,9 @@ fn translation_fault(
     status: &local::Status,
     own: impl FnOnce() -> Option<v1::Self_>,
 ) -> Option<v1::Fault> {
-    let detail = "cvland runs with --userspace, or is an older version that needs a restart, \
-         so it cannot translate the route's addresses; restart it without --userspace, \
-         or choose another \
-         router";
+    let detail = "the router cannot translate the route's addresses, because cvland runs with \
+         --userspace or is an older version; restart cvland without --userspace, or choose \
+         another router";
     (!status.translates && own()?.translations.is_some())
         .then(|| new_fault(TRANSLATION_UNSUPPORTED, detail))
 }

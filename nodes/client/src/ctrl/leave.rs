@@ -123,8 +123,8 @@ async fn remove_failed_service() -> anyhow::Result<bool> {
         HostsUpdater::new(&HostsFile::System, &info).remove();
     } else if let Err(error) = remove_names(Path::new(SERVICE_STATE_DIR)) {
         tracing::warn!(
-            "cannot remove names from /etc/hosts: {error}; delete the CVLAN's lines there by \
-             hand"
+            "cannot remove names from /etc/hosts: {error}; delete the CVLAN's lines from that \
+             file by hand"
         );
     }
     remove_service_tunnel().await

@@ -247,9 +247,9 @@ impl HostsUpdater {
         let file = self.block.path.display();
         let advice = match error.kind() {
             io::ErrorKind::PermissionDenied | io::ErrorKind::ReadOnlyFilesystem => {
-                "give cvlan-ctrl write access to it, or"
+                "give cvlan-ctrl write access to that file, or"
             }
-            _ => "if they are not needed,",
+            _ => "if the names are not needed,",
         };
         let detail = format!(
             "the CVLAN's machine names are missing from {file}: {error}; {advice} disable names \
@@ -313,7 +313,8 @@ fn remove(block: &HostsBlock) -> bool {
     let removed = table(block).remove();
     if let Err(error) = &removed {
         tracing::warn!(
-            "cannot remove names from {}: {error}; delete the CVLAN's lines there by hand",
+            "cannot remove names from {}: {error}; delete the CVLAN's lines from that file by \
+             hand",
             block.path.display()
         );
     }

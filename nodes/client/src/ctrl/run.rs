@@ -200,8 +200,9 @@ async fn leave_on_exit(settings: &Settings) -> Result<()> {
     let Some(removal) = RemovalClient::new(&store)? else { return Ok(()) };
     if !removal.request_removal().await {
         tracing::warn!(
-            "this machine's node was not removed; --leave-on-exit needs a reachable controller, and a token \
-             created with --ephemeral"
+            "this machine's node was not removed; --leave-on-exit needs a reachable controller, \
+             and a token created with --ephemeral. To remove the node now, run `cvlanctl node \
+             delete NODE`"
         );
         return Ok(());
     }
@@ -595,7 +596,7 @@ fn read_endpoints(settings: &Settings, cvland: &CvlandInfo) -> Vec<String> {
     let interfaces = Interfaces::read().inspect_err(|error| {
         tracing::warn!(
             "cannot read the interfaces: {error}; peers do not learn this machine's local \
-             addresses, and may use a relay"
+             addresses, and may use a relay until cvlan-ctrl retries at the next network change"
         )
     });
     let found = interfaces.unwrap_or_default().endpoints(&cvland.ifname, cvland.listen_port);

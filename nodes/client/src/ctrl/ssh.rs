@@ -121,7 +121,8 @@ impl SshControl {
             Err(error @ ControllerError::Problem { status: 400 | 422, .. }) => {
                 tracing::warn!(
                     "discarded {} SSH login records, because the controller rejected them as \
-                     invalid: {error}",
+                     invalid: {error}; the controllers have no record of these logins, so look \
+                     for them in this machine's journal",
                     batch.attempts.len()
                 );
             }

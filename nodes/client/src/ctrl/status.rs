@@ -721,7 +721,13 @@ fn exit_warning(status: &Status) -> Option<Warning> {
     let (code, detail) = match (status.data_plane.as_deref(), peer) {
         (None | Some(""), _) => {
             let what = if status.data_plane.is_none() { "is not running" } else { "has no tunnel" };
-            ("exit_unused", format!("cvland {what}: internet traffic does not go through {exit}"))
+            (
+                "exit_unused",
+                format!(
+                    "cvland {what}: internet traffic does not go through {exit}; check the log of \
+                 cvland"
+                ),
+            )
         }
         (_, None) => ("exit_gone", blocked("is disabled, deleted, or hidden by access rules")),
         (_, Some(peer)) if peer.internet.is_empty() => {

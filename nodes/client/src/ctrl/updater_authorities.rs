@@ -43,8 +43,8 @@ impl AuthorityRefresh {
             tokio::spawn(async {
                 if let Err(error) = request.send().await {
                     tracing::warn!(
-                        "cannot refresh the CAs that agent updates trust, so the next \
-                        update may fail: {error}"
+                        "cannot refresh the CAs that agent updates trust, so the next update may \
+                         fail: {error}; cvlan-ctrl retries"
                     );
                 }
             });

@@ -137,10 +137,10 @@ impl<T: Tunnel> Daemon<T> {
         let consent = &self.routes.consent;
         let offers = list(self.offers.iter().chain(consent.unoffered.values()).collect()).join(",");
         for (refused, remedy) in [
-            (&consent.unlisted, format!("root can add it to the line `self` of {FILE}")),
+            (&consent.unlisted, format!("root can add each prefix to the line `self` of {FILE}")),
             (
                 &consent.unoffered,
-                format!("its owner can run `sudo cvlancli set --offer-routes {offers}`"),
+                format!("the machine's owner can run `sudo cvlancli set --offer-routes {offers}`"),
             ),
         ] {
             let networks = list(refused.keys().chain(refused.values()).collect());

@@ -229,8 +229,8 @@ impl<T: Tunnel> Daemon<T> {
                 self.name_guard().install(&self.ifname, self.listen_port, Phase::Restart).await
         {
             tracing::warn!(
-                "DNS queries for the CVLAN's names may leak to the local network \
-                during the restart: {error}"
+                "cannot block DNS queries for the CVLAN's names during the restart: {error}; they \
+                 may leak to the local network until cvland runs again"
             );
         }
     }

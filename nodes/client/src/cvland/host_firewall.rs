@@ -41,8 +41,8 @@ fn unloadable_warning() -> Option<Warning> {
     };
     let file = SAVED_RULESETS.into_iter().find(is_affected)?;
     let detail = format!(
-        "{file} contains tables of an older cvland, with which the firewall fails to load at boot; \
-         remove them with `sed -i '/^table .* {RETIRED_TABLE_PREFIX}/,/^}}/d' {file}`"
+        "{file} contains tables of an older cvland, so the firewall fails to load at boot; remove \
+         the tables with `sed -i '/^table .* {RETIRED_TABLE_PREFIX}/,/^}}/d' {file}`"
     );
     Some(Warning { code: "saved_firewall_broken".to_owned(), detail, ..Warning::default() })
 }

@@ -468,7 +468,7 @@ impl<T: Tunnel> Daemon<T> {
             Ok(addresses) => self.access.set_host_addresses(addresses),
             Err(error) => tracing::warn!(
                 "cannot read the addresses of the interfaces: {error}; cvland keeps the last \
-                 known addresses"
+                 known addresses, and retries at the next network change"
             ),
         }
         self.update_host_network();
@@ -758,7 +758,10 @@ enum ConfigError {
     File(#[from] FileError),
     #[error(transparent)]
     Tunnel(#[from] TunnelError),
-    #[error("this delta does not match the running configuration; send the full configuration")]
+    #[error(
+        "this incremental update does not match the running configuration; send the full \
+         configuration"
+    )]
     OutOfSync,
 }
 

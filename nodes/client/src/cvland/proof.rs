@@ -21,7 +21,7 @@ impl<T: Tunnel> Daemon<T> {
         ) else {
             return Reply::error(
                 "challenge_invalid",
-                "a field of the challenge has the wrong length",
+                "a field of the controller's enrolment challenge has the wrong length",
             );
         };
         let shared = self.key.diffie_hellman(&PublicKey::from(key));

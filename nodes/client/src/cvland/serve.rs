@@ -153,8 +153,8 @@ impl ClockOffset {
 fn refresh_host_network<T: Tunnel>(daemon: &mut Daemon<T>, ifname: &str) {
     let read = Interfaces::read().inspect_err(|error| {
         tracing::warn!(
-            "cannot read the interfaces: {error}; cvland knows no local networks until the next \
-             successful read"
+            "cannot read the interfaces: {error}; cvland cannot detect overlaps with local \
+             networks until it retries at the next network change"
         )
     });
     let interfaces = read.unwrap_or_default();
@@ -202,8 +202,8 @@ fn spawn_connection(
         });
         if let Err(error) = served.await {
             tracing::warn!(
-                "a connection to cvland's control socket failed: {error}; if the client was \
-                 cvlan-ctrl, it reconnects"
+                "a connection to cvland's control socket failed: {error}; cvlan-ctrl reconnects \
+                 automatically, but a cvlancli command must be repeated"
             );
         }
         drop(permit);

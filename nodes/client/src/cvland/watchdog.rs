@@ -27,7 +27,7 @@ fn run() {
     if let Err(error) = start_watchdog(SYSTEMD_TIMEOUT) {
         tracing::warn!(
             "cannot start systemd's watchdog: {error}; systemd may not restart cvland if it \
-             hangs"
+             hangs, so restart cvland to try again"
         );
     }
     loop {
@@ -44,7 +44,10 @@ fn run() {
 fn exit(Stall { thread, checks }: Stall) -> ! {
     let seconds = (CHECK_INTERVAL * checks).as_secs();
     let _ = Builder::new().spawn(move || {
-        tracing::error!("the {thread} thread has made no progress for {seconds} s; exiting");
+        tracing::error!(
+            "the {thread} thread has made no progress for {seconds} s; exiting, so that the \
+             service manager can restart cvland"
+        );
     });
     sleep(LOG_TIMEOUT);
     std::process::exit(1)

@@ -43,8 +43,8 @@ impl Spool<'_> {
         let limit = if attempt.refusal.is_empty() { ATTEMPTS_MAX } else { REFUSALS_MAX };
         if fs::read_dir(&path)?.take(limit).count() == limit {
             return Err(io::Error::other(format!(
-                "the queue is full: {limit} SSH login records \
-                have not been sent to a controller yet"
+                "the queue is full: {limit} SSH login records have not been sent to a controller \
+                 yet; check the connection with `cvlancli status`"
             )));
         }
         let file = path.join(format!("{}_{}", self.server, attempt.id));

@@ -46,8 +46,10 @@ pub async fn up(daemon: &DaemonLocation) -> Result<()> {
             daemon.can_manage_service(),
             "the agent does not respond; start cvland and cvlan-ctrl, or run this command with sudo"
         );
-        systemctl("start")
-            .context("private traffic is blocked again; see `journalctl -u cvland`")?;
+        systemctl("start").context(
+            "cannot start cvland, and private traffic is blocked again; see `journalctl -u \
+                 cvland`",
+        )?;
         ask_host(daemon, HostRequest::Up)
             .await?
             .context("cvland does not respond; see `journalctl -u cvland`")?;

@@ -42,8 +42,10 @@ pub async fn run(
     status.ensure_enrolled()?;
     let Some(name) = name else { return show(&status, format) };
     let peer = peers::find(&status, name)?;
-    let node =
-        Uuid::parse_str(&peer.node_id).context("the status has no valid id for that machine")?;
+    let node = Uuid::parse_str(&peer.node_id).context(
+        "cvlan-ctrl reports an invalid id for that machine, so the exit node was not changed; \
+             restart cvlan-ctrl, then try again",
+    )?;
     if status.lock.is_some() {
         eprintln!(
             "This machine is locked. The internet is blocked unless the lock file lists \

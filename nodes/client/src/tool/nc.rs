@@ -95,7 +95,9 @@ fn connect_via_socks(proxy: SocketAddr, host: &str, port: u16) -> Result<TcpStre
     let request = [&[5, 1, 0, 5, 1, 0, 3, length], host.as_bytes(), &port.to_be_bytes()].concat();
     stream.write_all(&request)?;
     let mut response = [0; 12];
-    stream.read_exact(&mut response).context("cvland's proxy is not responding")?;
+    stream
+        .read_exact(&mut response)
+        .context("cvland's proxy is not responding; see `cvlancli status`")?;
     let [_, _, _, code, ..] = response;
     match code {
         0 => {}

@@ -54,7 +54,10 @@ pub async fn run(daemon: &DaemonLocation, format: Format) -> anyhow::Result<()> 
     let proxy = proxy_of(daemon).await?;
     let store = Store::open_read_only(&daemon.state_dir)?;
     let urls = store.as_ref().map(Store::urls).transpose()?.unwrap_or_default();
-    anyhow::ensure!(!urls.is_empty(), "no controller is known: this machine is not enrolled");
+    anyhow::ensure!(
+        !urls.is_empty(),
+        "no controller is known: this machine is not enrolled; see `cvlancli status`"
+    );
     let status = daemon.status().await?;
     let socket = controller_udp::socket().await?;
     let mut relays = Vec::new();

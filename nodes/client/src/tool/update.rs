@@ -264,7 +264,11 @@ async fn fetch_package(
     if let Some(version) = version {
         let offered = fetch_file(https, url, "version", VERSION_BYTES_MAX).await?;
         let offered = String::from_utf8_lossy(offered.trim_ascii());
-        ensure!(offered == version, "{url} has the package of {offered}, not of {version}");
+        ensure!(
+            offered == version,
+            "{url} has the package of {offered}, not of {version}; request the version that this \
+             controller offers"
+        );
     }
     let package = fetch_file(https, url, name, PACKAGE_BYTES_MAX).await?;
     if let Some(key) = key {

@@ -42,7 +42,8 @@ impl AuthorityFile {
         pins.retain(|pin| trusted.contains(pin));
         ensure!(
             !pins.is_empty(),
-            "{} lacks the CA of this machine's controllers; run a new install command here, which keeps the node",
+            "{} lacks the CA of this machine's controllers; run a new install command (`cvlanctl \
+             token create --install`) on this machine, which keeps its node",
             self.0.display()
         );
         Ok(pins)

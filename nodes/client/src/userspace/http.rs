@@ -235,7 +235,9 @@ async fn forward(
     if elements(headers, TRANSFER_ENCODING).all(|coding| coding == "chunked") {
         headers.remove(TRANSFER_ENCODING);
     } else if client_version == Version::HTTP_10 {
-        return Err(io::Error::other("the response has a transfer coding; use HTTP/1.1"));
+        return Err(io::Error::other(
+            "the response has a transfer coding that HTTP/1.0 does not support; use HTTP/1.1",
+        ));
     }
     Ok(response.map(Either::Left))
 }

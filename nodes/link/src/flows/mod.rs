@@ -100,7 +100,10 @@ async fn post(
                 last_error = error;
                 continue;
             }
-            tracing::warn!("dropped a batch of flow logs that the controller refused: {error}");
+            tracing::warn!(
+                "dropped a batch of flow logs that the controller refused: {error}; the flow logs \
+                 will lack these records, and later batches are still sent"
+            );
         }
         urls.rotate_left(index);
         return Ok(());

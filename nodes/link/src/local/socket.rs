@@ -120,7 +120,10 @@ pub async fn respond<F: Future<Output = Reply>>(
         match listener.accept().await {
             Ok((stream, _)) if is_authorized(&stream) => {
                 if let Err(error) = serve(stream, TOOL_TIMEOUT, &mut respond).await {
-                    tracing::warn!("cannot serve a command on the local socket: {error}");
+                    tracing::warn!(
+                        "cannot serve a command on the local socket: {error}; if a command \
+                         failed, run it again"
+                    );
                 }
             }
             Ok(_) => tracing::warn!(
@@ -128,7 +131,7 @@ pub async fn respond<F: Future<Output = Reply>>(
                  this daemon's user"
             ),
             Err(error) => {
-                tracing::warn!("local socket: {error}");
+                tracing::warn!("cannot accept a connection on the local socket: {error}; retrying");
                 sleep(Duration::from_millis(100)).await;
             }
         }

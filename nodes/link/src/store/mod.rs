@@ -564,7 +564,7 @@ impl Drop for Store {
         if let Err(error) = self.save_unsaved() {
             tracing::warn!(
                 "cannot store the endpoints of peers, so reconnecting to them may take longer \
-                 after the next start: {error}"
+                 after the next start: {error}; check the disk that holds state.db"
             );
         }
     }

@@ -241,7 +241,7 @@ impl Follow {
                     (error, if received { Backoff::wait_spread() } else { backoff.wait() })
                 }
             };
-            tracing::warn!(%url, "sync: {error}");
+            tracing::warn!(%url, "cannot sync: {error}; reconnecting to a controller");
             self.set_status(&url, false, Some(error));
             sleep(wait).await;
         }

@@ -74,7 +74,10 @@ pub enum SessionError {
     #[error("{0:?} is not a valid checkpoint")]
     CheckpointMalformed(String),
     /// The checkpoint is older than the agent's.
-    #[error("the controller's checkpoint regressed to {got} from {have}")]
+    #[error(
+        "the controller's checkpoint regressed to {got} from {have}, so its network map is older \
+         than this node's"
+    )]
     Regressed {
         /// The agent's checkpoint.
         have: Checkpoint,
@@ -82,10 +85,16 @@ pub enum SessionError {
         got: Checkpoint,
     },
     /// A delta without a preceding map, or from another epoch.
-    #[error("received a delta to {0} that does not apply to this machine's state")]
+    #[error(
+        "received an incremental update to checkpoint {0} that does not apply to this machine's \
+         network map"
+    )]
     NoBase(Checkpoint),
     /// Parts of two maps or deltas were interleaved.
-    #[error("a new map or delta began before the previous one was complete")]
+    #[error(
+        "the controller began a new update of the network map before the previous one was \
+         complete"
+    )]
     PartsMixed,
     /// The peer limit was exceeded.
     #[error("more than {PEERS_MAX} peers")]
@@ -386,7 +395,7 @@ fn is_valid_peer(peer: &v1::Peer) -> bool {
         tracing::warn!(
             node = %peer.node_id,
             "skipping an invalid peer from the controller: its id or WireGuard key is malformed, \
-             so it gets no tunnel"
+             so it gets no tunnel; other peers are not affected"
         );
     }
     is_valid
@@ -398,7 +407,7 @@ fn discard_invalid_names(v1::Names { upserts, removed }: &mut v1::Names) {
         tracing::warn!(
             id = ?row.id,
             "skipping an invalid DNS record or domain from the controller, so this node does not \
-             use it to resolve names"
+             use it to resolve names; other records and domains are not affected"
         );
         removed.push(row.id);
     }

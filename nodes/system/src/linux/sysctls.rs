@@ -42,7 +42,11 @@ impl Sysctls {
             } else if read(&sysctl_path).trim() == OFF {
                 match std::fs::write(&sysctl_path, ON) {
                     Ok(()) => _ = on.insert(sysctl_path),
-                    Err(error) => tracing::warn!("{}: {error}", sysctl_path.display()),
+                    Err(error) => tracing::warn!(
+                        "cannot enable {}: {error}; a local host that shares this machine's CVLAN \
+                         address may be unreachable, so set that sysctl to 1",
+                        sysctl_path.display()
+                    ),
                 }
             }
         }

@@ -162,7 +162,10 @@ impl Recording {
         recorder.restore(&spool.reports);
         recorder.set_scope(scope, uptime_ms());
         if let Some(since_ms) = lost_since_ms {
-            tracing::warn!("the previous process did not save its flow logs; reporting a gap");
+            tracing::warn!(
+                "the previous process did not save its flow logs, so its unsent records are lost; \
+                 the gap is reported to the controllers, and no action is needed"
+            );
             recorder.record_crash(since_ms, uptime_ms());
         }
         map.peers().for_each(|peer| assign_addresses(&recorder, peer));
@@ -200,7 +203,7 @@ impl Recording {
         let saved = file.save(spool);
         saved.inspect_err(|error| tracing::warn!(
             "cannot save the flow logs: {error}; unsent records are lost if this process stops \
-             before a save succeeds"
+             before a save succeeds, so check the disk of the state directory"
         )).is_ok()
     }
 }

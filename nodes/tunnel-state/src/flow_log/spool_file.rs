@@ -90,7 +90,8 @@ impl SpoolFile {
             fs::rename(&self.open, &self.closed).and_then(|()| dir_sync(&self.closed))
         {
             tracing::warn!(
-                "cannot save {}: {error}; the next start may report a gap in the flow logs",
+                "cannot save {}: {error}; the next start may report a gap in the flow logs, so \
+                 check that the directory is writable",
                 self.closed.display()
             );
         }
@@ -99,7 +100,11 @@ impl SpoolFile {
     pub fn remove(&self) {
         for path in [&self.open, &self.closed, &self.partial].into_iter().filter(|it| it.exists()) {
             if let Err(error) = fs::remove_file(path) {
-                tracing::warn!("cannot remove the flow log file {}: {error}", path.display());
+                tracing::warn!(
+                    "cannot remove the flow log file {}: {error}; it may contain records of \
+                     connections, so delete it by hand",
+                    path.display()
+                );
             }
         }
     }

@@ -333,7 +333,7 @@ impl Plane {
                 };
                 tracing::warn!(
                     "the TUN device rejected coalesced {what} packets; writing them individually \
-                     from now on: {error}"
+                     from now on: {error}; throughput may be lower, but no action is needed"
                 );
                 merges.store(false, Relaxed);
                 for packet in gro_batch.split(buffer) {

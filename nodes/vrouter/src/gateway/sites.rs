@@ -71,7 +71,7 @@ impl Gateway {
                     tracing::warn!(
                         cvlan = %self.name(),
                         "cannot report site status to a controller, so `cvlanctl site list` may \
-                         be outdated: {error}"
+                         be outdated: {error}; retrying"
                     )
                 }
             }

@@ -295,8 +295,8 @@ impl VppGateway {
             Ok(is_serving) => is_serving,
             Err(error) => {
                 return tracing::warn!(
-                    "cannot check the DNS service in VPP, so devices may be unable to resolve names: \
-                 {error}"
+                    "cannot check the DNS service in VPP, so devices may be unable to resolve \
+                     names: {error}; retrying"
                 );
             }
         };

@@ -130,7 +130,7 @@ async fn withdraw(socket: &Path, shared: &BTreeSet<Number>) -> Result<(), Driver
         tracing::warn!(
             gateways = found.len(),
             "vrouterd has failed; withdrew its gateways from VPP, so that their standby vrouters \
-             can take over"
+             can take over; see the log of vrouterd for the cause"
         );
     }
     Ok(())

@@ -108,7 +108,9 @@ pub async fn query(ctrl_socket: &Path, address: IpAddr) -> Result<Whois> {
         }
         Ok(serde_json::from_slice(&body)?)
     };
-    timeout(CONNECTION_TIMEOUT, exchange).await.context("cvlan-ctrl is not responding")?
+    timeout(CONNECTION_TIMEOUT, exchange)
+        .await
+        .context("cvlan-ctrl is not responding; see `cvlancli status`")?
 }
 
 #[cfg(test)]

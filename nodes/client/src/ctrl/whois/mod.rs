@@ -125,7 +125,8 @@ async fn look_up(lookups: &mpsc::Sender<Lookup>, address: IpAddr) -> Result<Whoi
         Ok(Some(it)) => Ok(Whois { tags: it.tags, owner: it.owner, owner_id: it.owner_id, ..node }),
         Ok(None) => Err(WhoisError::Unknown(address)),
         Err(cause) => Err(WhoisError::Unavailable(format!(
-            "{address} is the node {}, but no controller confirms its tags and owner: {cause}",
+            "{address} is the node {}, but no controller confirms its tags and owner: {cause}; \
+             see `cvlancli status`, then try again",
             node.name
         ))),
     }

@@ -40,7 +40,8 @@ pub(super) async fn find_bypass(host: &Host, responder: &Responder) -> Option<Wa
         code: "dns_bypassed".to_owned(),
         detail:
             "Docker forwards DNS queries from the host, so they bypass cvland and any exit node; \
-                 start the agent's container, or the one whose network it shares, with `--dns ADDRESS`"
+             start the agent's container with `--dns ADDRESS`. If it shares another container's \
+             network, give that container the option"
                 .to_owned(),
         ..Warning::default()
     })

@@ -99,8 +99,8 @@ pub(super) async fn isolate_floods(
         match result {
             Ok(()) => tracing::info!("the flood of DNS queries has ended"),
             Err(error) => tracing::warn!(
-                "cannot keep a flood of DNS queries off {ifname} any longer, so the flood may \
-                 slow the tunnel: {error}"
+                "cannot keep a flood of DNS queries off {ifname} any longer: {error}; the flood \
+                 may slow the tunnel, and cvland retries if it continues"
             ),
         }
     }

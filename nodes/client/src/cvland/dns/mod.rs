@@ -132,9 +132,10 @@ impl<T: Tunnel> Daemon<T> {
     pub(super) fn short_names_warning(&self) -> Option<Warning> {
         let is_relevant = self.preferences.has_inherited_short_names
             && !self.dns.report.borrow().containers.is_empty();
-        let detail = "Docker Compose containers resolve the short names of nodes, so traffic for a \
-             stopped container may go to a node of the same name. To prevent that, run `cvlancli \
-             set --docker-short-names=false`; to accept it, set that flag to true";
+        let detail = "Docker Compose containers resolve the short names of nodes, so traffic for \
+             a stopped container may go to a node of the same name. To prevent that, run \
+             `cvlancli set --docker-short-names=false`; to keep the short names without this \
+             warning, set that flag to true";
         is_relevant.then(|| Warning {
             code: "docker_short_names".to_owned(),
             detail: detail.to_owned(),

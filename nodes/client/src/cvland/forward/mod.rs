@@ -332,8 +332,9 @@ impl Forwarder {
                 && let Err(error) = confine_forwarding(&name, true)
             {
                 tracing::warn!(
-                    "cannot restrict forwarding on {name}, so it may forward traffic unrelated to \
-                     the CVLAN during a firewall reload: {error}"
+                    "cannot add the routing rule that restricts forwarding on {name}: {error}; \
+                     during a firewall reload, {name} may forward traffic unrelated to the CVLAN, \
+                     unless your own firewall rules drop that traffic"
                 );
             }
             match forwarding_set(&name, true) {
@@ -352,7 +353,7 @@ impl Forwarder {
         for name in interfaces.iter().filter(|name| by_operator && !is_forwarding_from(name)) {
             let detail = format!(
                 "forwarding is disabled on {name}; enable it with sysctl -w \
-                 net.ipv4.conf.{name}.forwarding=1"
+                 net/ipv4/conf/{name}/forwarding=1"
             );
             warnings.push(warning("forwarding_off", detail));
         }
@@ -383,20 +384,21 @@ impl Forwarder {
             };
             if is_internet(network) && !has_default_route(network.addr().is_ipv6(), &self.ifname) {
                 let detail = format!(
-                    "the exit node has no default route for {network}; check `ip route` there"
+                    "the exit node has no default route for {network}; check `ip route` on the \
+                     exit node"
                 );
                 warnings.push(unreachable_warning("network_unreachable", detail, [*network]));
             } else if was_on && !is_on {
                 let detail = format!(
-                    "the subnet router for {network} is no longer attached \
-                     to that network; check `ip address` there, or choose another router. If the \
-                     subnet is now reached through a next hop, restart cvland"
+                    "the subnet router for {network} is no longer attached to that network; check \
+                     `ip address` on the router, or choose another router. If the subnet is now \
+                     reached through a next hop, restart cvland"
                 );
                 warnings.push(unreachable_warning("network_unreachable", detail, [*network]));
             } else if towards.is_empty() {
                 let detail = format!(
-                    "the subnet router for {network} has no route to it; \
-                     give it an address in that network, or choose another router"
+                    "the subnet router for {network} has no route to it; give the router an \
+                     address in that network, or choose another router"
                 );
                 warnings.push(unreachable_warning("network_unreachable", detail, [*network]));
             } else if !towards.iter().any(|name| has_carrier(name)) {
@@ -461,9 +463,9 @@ impl Forwarder {
             }
             if let Err(error) = confine_forwarding(name, false) {
                 tracing::warn!(
-                    "cannot remove the routing rule for {name}: {error}; it may still restrict \
-                     forwarding, so find it with `ip rule`, and delete it if {name} should \
-                     forward other traffic"
+                    "cannot remove the routing rule that restricts forwarding on {name}: {error}; \
+                     if {name} should forward other traffic, find the rule with `ip rule` and \
+                     delete it"
                 );
             }
             false
@@ -513,11 +515,11 @@ fn silent_network_warnings<'a>(silent: impl Iterator<Item = &'a Forwarded>) -> V
         let advice = if is_internet(network) {
             "check that the exit node can reach the internet"
         } else if *masquerade {
-            "check whether a firewall there drops packets from the router, or choose another \
-             router"
+            "check whether a firewall in that network drops packets from the router, or choose \
+             another router"
         } else {
-            "its hosts need a route to the CVLAN through the router, and their firewalls must \
-             allow traffic from the CVLAN"
+            "that network's hosts need a route to the CVLAN through the router, and their \
+             firewalls must allow traffic from the CVLAN"
         };
         by_advice.entry(advice).or_default().push(*network);
     }

@@ -271,11 +271,11 @@ impl Dialler {
 
     async fn prove(&self, connection: &mut Connection) -> Result<(), String> {
         let Frame::Challenge(challenge) = read_frame(connection).await? else {
-            return Err("it did not start with a challenge".to_owned());
+            return Err("the relay did not start with a challenge".to_owned());
         };
         let shared = self.key.diffie_hellman(&PublicKey::from(challenge));
         if !shared.was_contributory() {
-            return Err("its challenge is not a valid X25519 key".to_owned());
+            return Err("the relay's challenge is not a valid X25519 key".to_owned());
         }
         let mac = compute_proof(shared.as_bytes(), self.node, &challenge);
         let mut proof = BytesMut::new();
@@ -287,12 +287,13 @@ impl Dialler {
         written.await.map_err(|error| error.to_string())?;
         match read_frame(connection).await {
             Ok(Frame::Welcome) => Ok(()),
-            Ok(_) => Err("unexpected response to the proof".to_owned()),
+            Ok(_) => Err("unexpected response to this machine's proof of its key".to_owned()),
             // The relay gives no reason to an unauthenticated machine.
-            Err(_) => Err(
-                "it rejected this machine; that controller may not have replicated this node yet"
-                    .to_owned(),
-            ),
+            Err(_) => {
+                Err("the relay rejected this machine, perhaps because its controller has not \
+                 replicated this node yet; cvland retries"
+                    .to_owned())
+            }
         }
     }
 }

@@ -99,9 +99,9 @@ pub async fn run(daemon: &DaemonLocation, command: LockCommand, format: Format) 
             let own = status.addresses.first().and_then(|it| it.parse::<IpNet>().ok());
             if let Some(own) = own.map(|it| it.addr()).filter(|it| !file.table.is_local(*it)) {
                 bail!(
-                    "the line `self` of {FILE} lacks {own}, so this machine is cut off; add this \
-                     address to that line only if the address change was intended, because a \
-                     compromised controller can cause it too"
+                    "the line `self` of {FILE} lacks {own}, so this machine is cut off. A \
+                     compromised controller can change a machine's address, so add the new \
+                     address only if the change was intended"
                 );
             }
             show(format, "result", &format!("on, {}", plural(file.peers.len(), "peer")))?;
@@ -210,7 +210,8 @@ async fn turn_on(daemon: &DaemonLocation, peers: &[String], yes: bool) -> Result
 fn check_no_update() -> Result<()> {
     ensure!(
         !Path::new(DIRECTORY).join(RECORD).exists(),
-        "an update is in progress, and may end with a version that ignores the lock; try again after it"
+        "an update is in progress, and may end with a version that ignores the lock; try again \
+         when the update has finished"
     );
     Ok(())
 }
@@ -224,7 +225,10 @@ async fn set_peer(
     let editor = Editor::open()?;
     let bytes = editor.read()?;
     let before = LockFile::parse(&bytes).context(FILE)?;
-    ensure!(line.is_some() || before.peers.contains_key(name), "{FILE} has no peer {name:?}");
+    ensure!(
+        line.is_some() || before.peers.contains_key(name),
+        "{FILE} has no peer {name:?}; that file lists the admitted peers"
+    );
     let text = edit::with_peer(&cvlan_link::text::decode(&bytes), name, line);
     let after = LockFile::parse(text.as_bytes())?;
 

@@ -233,7 +233,7 @@ fn set_persistent_drop_in(unit: &str, name: &str, text: Option<String>) -> bool 
         .inspect_err(|error| {
             tracing::warn!(
                 "cannot update a systemd drop-in of {unit}: {error:#}; the service starts without \
-             that change"
+                 that change, so check that /etc/systemd/system is writable"
             )
         })
         .unwrap_or_default()

@@ -37,10 +37,14 @@ impl AgentPaths {
         let request = GrantRequest::Vouch { node, client: ends.client, server: ends.server.ip() };
         let verdict: Option<bool> = query(&grant_socket(&self.cvland_socket), request).await?;
         let is_confirmed = verdict.context(
-            "the client's agent or gateway did not confirm who opened this connection; \
-             check that it is running, and has version 0.5 or later",
+            "the client's agent or gateway did not confirm who opened this connection; check that \
+             the agent or gateway is running, and has version 0.5 or later",
         )?;
-        ensure!(is_confirmed, "the node {node} has not opened this connection itself");
+        ensure!(
+            is_confirmed,
+            "the node {node} has not opened this connection itself; it may come from a container \
+             or a host behind that node"
+        );
         Ok(())
     }
 
@@ -64,8 +68,8 @@ impl AgentPaths {
     pub(super) fn report(&self, server: Uuid, attempt: &v1::SshAttempt) -> JoinHandle<Result<()>> {
         if let Err(error) = (Spool { state_dir: &self.state_dir, server }).add(attempt) {
             tracing::warn!(
-                "cannot save an SSH login attempt, so the controllers get no record of this \
-                 attempt: {error}"
+                "cannot save the record of an SSH login attempt: {error}; the controllers will \
+                 not list this attempt, so look for it in this machine's journal"
             );
         }
         let socket = control_socket(&self.cvland_socket);

@@ -60,8 +60,9 @@ pub(super) async fn check_limits(addresses: &[IpAddr]) -> Result<Vec<IpAddr>> {
     settings.check_pam()?;
     if let Err(error) = last_valid_config::save().await {
         tracing::warn!(
-            "cannot copy sshd's configuration: {error:#}; after an invalid edit of sshd_config, \
-             peers with an SSH rule may briefly be unable to log in"
+            "cannot save a fallback copy of sshd's configuration: {error:#}; check edits of \
+             sshd_config with `sshd -t`, because an invalid edit may briefly lock out peers with \
+             an SSH rule"
         );
     }
     if has_current_setup() { find_excluded(&settings, addresses).await } else { Ok(Vec::new()) }

@@ -51,8 +51,8 @@ pub(super) fn select_service() -> Result<PamService> {
     }
     if let Some(file) = for_host {
         bail!(
-            "{} has a line for the service sshd, which SSH by identity would skip, because it \
-             runs as the service cvlan-sshd on this host; name both services in that line",
+            "SSH by identity uses the PAM service cvlan-sshd on this host, and would skip a \
+             restriction: {} has a line for the service sshd; name both services in that line",
             file.path.display()
         );
     }

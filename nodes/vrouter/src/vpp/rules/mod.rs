@@ -33,20 +33,23 @@ const PEER_PREFIXES_MAX: usize = 253;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum RulesError {
     #[error(
-        "they need more than {ENTRIES_MAX} ACL entries; simplify them, or use a vrouter without --vpp"
+        "the rules need more than {ENTRIES_MAX} ACL entries; simplify them, or use a vrouter \
+         without --vpp"
     )]
     TooLarge,
     #[error(
-        "the vrouter has no capacity for their ACL entries; simplify them, or use another vrouter"
+        "the vrouter has no capacity for their ACL entries; simplify the rules, or use another \
+         vrouter"
     )]
     NoCapacity,
     #[error(
-        "a subnet router needs more than {PEER_PREFIXES_MAX} prefixes; remove some of its routes, or of the routes inside them"
+        "a subnet router needs more than {PEER_PREFIXES_MAX} prefixes; remove some of its routes, \
+         or some of the more specific routes that overlap them"
     )]
     TooManyPrefixes,
     #[error("VPP lacks its ACL plugin; enable acl_plugin.so in its startup.conf")]
     NoPlugin,
-    #[error("their compilation failed; see the log of vrouterd")]
+    #[error("the rules could not be compiled; see the log of vrouterd")]
     Aborted,
 }
 
