@@ -14,6 +14,7 @@ use crate::settings::policy_parts::policy_parts;
 use crate::settings::resource::Lookup;
 use crate::settings::step::label;
 use crate::state::ledger::Setting;
+use cvlan_base::policy::port::Ports;
 use cvlan_proto::v1::ResourceChange;
 use std::collections::BTreeSet;
 
@@ -24,6 +25,9 @@ pub struct Surplus {
     setting: Setting,
     /// The set's version; `None` if the set deletes the resource.
     wanted: Option<Fields>,
+    kept: Fields,
+    /// The fields in which the kept version allows more than the set's version.
+    wider_fields: BTreeSet<String>,
     /// The kept edit, for the refusal.
     origin: String,
     /// The events of the commands that have edited the resource.
@@ -56,15 +60,20 @@ impl Surplus {
                 !lacks_only(&edit.values, fields.list(&it.field), kept.list(&it.field))
             })
         });
-        if rest.fields.len() < item.fields.len()
-            && !Outlook::new(outlook.lookup, std::slice::from_ref(&rest)).takes_access(&rest)
-        {
+        if rest.fields.len() < item.fields.len() && !takes_access(outlook.lookup, &rest) {
             return None;
         }
+
+        let wider = item.fields.iter().filter(|&field| {
+            let alone = ResourceChange { fields: vec![field.clone()], ..item.clone() };
+            takes_access(outlook.lookup, &alone)
+        });
         Some(Self {
             kind,
             item: item.clone(),
             wanted: (item.action != Action::Delete.as_str()).then_some(fields),
+            kept,
+            wider_fields: wider.map(|it| it.field.clone()).collect(),
             origin,
             edits: edits_of(outlook.lookup, &setting),
             compared: BTreeSet::new(),
@@ -72,7 +81,7 @@ impl Surplus {
         })
     }
 
-    /// Returns true if the set's version takes nothing from the version before one of [`Self::edits`].
+    /// Returns true if the kept version has nothing that the set takes from the version before one of [`Self::edits`].
     pub fn is_explained_before(&mut self, edit: Seq, earlier: Lookup<'_>) -> bool {
         if !self.edits.contains(&edit) {
             return false;
@@ -87,10 +96,26 @@ impl Surplus {
                 || Outlook::new(earlier, &[]).grants_of(&self.item).setting != self.setting;
         };
         version.is_some_and(|version| {
-            let item =
-                ResourceChange { fields: version.compare(wanted, self.kind), ..self.item.clone() };
-            !Outlook::new(earlier, std::slice::from_ref(&item)).takes_access(&item)
+            let mut fields = version.compare(wanted, self.kind);
+            fields.retain(|it| self.may_keep_removed_access(&it.field, &version, wanted));
+            !takes_access(earlier, &ResourceChange { fields, ..self.item.clone() })
         })
+    }
+
+    /// Returns false if commands have removed all that the set removes from this field.
+    ///
+    /// A connection must match every field of an allow rule, so each field can be compared alone. That does not hold for
+    /// a deny rule, which lets a connection pass if any field does not match.
+    fn may_keep_removed_access(&self, field: &str, earlier: &Fields, wanted: &Fields) -> bool {
+        let allows = |rule: &Fields| rule.list("deny").is_empty() && !rule.flag("disabled");
+        let is_rule = matches!(self.kind, ResourceKind::Rule | ResourceKind::SshRule);
+        if !is_rule || ![earlier, wanted, &self.kept].into_iter().all(allows) {
+            return true;
+        }
+        match field {
+            "allow" => extra_ports(earlier, wanted).overlaps(&extra_ports(&self.kept, wanted)),
+            _ => self.wider_fields.contains(field),
+        }
     }
 
     pub fn refusal(&self) -> Rejection {
@@ -110,6 +135,20 @@ impl Surplus {
         );
         Rejection::conflict("change_conflict", detail)
     }
+}
+
+fn takes_access(lookup: Lookup<'_>, item: &ResourceChange) -> bool {
+    Outlook::new(lookup, std::slice::from_ref(item)).takes_access(item)
+}
+
+/// The ports that `rule` may allow beyond `wanted`. A service may have any ports, because the set can change them.
+fn extra_ports(rule: &Fields, wanted: &Fields) -> Ports {
+    let mut extra = Ports::default();
+    for name in subtract(rule.list("allow"), wanted.list("allow")) {
+        extra.add(&Ports::parse(&name).unwrap_or_else(|_| Ports::all()));
+    }
+    let listed = wanted.list("allow").iter().filter_map(|name| Ports::parse(name).ok());
+    listed.fold(extra, |rest, ports| rest.without(&ports))
 }
 
 /// Returns true if `wanted` is the list `kept` as it was before commands appended to it.

@@ -193,6 +193,32 @@ fn an_indirect_edit_undoes_the_restriction_of_neither_side() {
 }
 
 #[test]
+fn a_file_may_remove_what_a_command_has_removed_too() {
+    const ALLOW: &str = "r allow 22,80,443 from tag:a,tag:b to any; service tls 443";
+    const DENY: &str = "r deny 22,80 from tag:a to any";
+    const SSH: &str = "r as root,deploy from tag:a to node:web";
+    // The first file, the command, the commit, and whether it is refused.
+    let rows = [
+        (ALLOW, "22,80,443>80,8080", ",443>", false),
+        (ALLOW, "22,80,443>80,8080 & ,tag:b>", ",tag:b>", false),
+        (SSH, "root,> & tag:a>tag:b", "root,>", false),
+        (ALLOW, "22,80,443>80,8080", ",80,443>", true),
+        (ALLOW, "22,80,443>80,400-500", ",443>", true),
+        (ALLOW, "22,80,443>80,tls", ",443>", true),
+        (ALLOW, "22,> & tag:b>node:tv", ",tag:b>", true),
+        (DENY, "22,80>22,23 & tag:a>tag:a,tag:b", "tag:a>tag:a,tag:b", true),
+    ];
+    for (first, command, commit, is_refused) in rows {
+        let mut pipeline = Pipeline::new(first);
+        pipeline.command(&edited(first, command));
+        let kept = pipeline.world.exported().policy;
+        let result = pipeline.commit(&edited(first, commit));
+        assert_eq!(result.is_err(), is_refused, "{command} | {commit}: {result:?}");
+        assert_eq!(pipeline.world.exported().policy, kept, "{command} | {commit}");
+    }
+}
+
+#[test]
 fn a_file_may_replace_a_deleted_catch_all_but_not_rename_it() {
     let mut pipeline = Pipeline::new("old allow all from any to any");
     pipeline.command("");
