@@ -103,23 +103,19 @@ pub(super) fn plan_names(planner: &mut Planner, settings: &v1::Settings) -> Resu
         if let Some(other) = keys.insert((path.section, cvlan, name.stored()), path.name) {
             return Err(path.invalid(format!("{other} is the same name; remove one")));
         }
+        plan_entry(planner, &entry, cvlan, name.clone())?;
         if entry.kind == NameKind::Record {
             let record = Setting::dns_name(ResourceKind::Name.as_str(), cvlan, &name.stored());
-            let is_complete = has_known_targets(planner, &entry);
+            let targets = entry.values.clone().into_iter().flat_map(Vec::<String>::from);
+            let mut nodes = targets.filter_map(|it| target_node_name(path, &it).ok());
+            // A record that awaits all its targets is skipped, which does not agree with its deletion.
+            let is_complete = entry.values.is_some()
+                && planner.tenant().names.find(cvlan, entry.kind, &name).is_some()
+                && !nodes.any(|it| planner.may_be_former_name(settings, &it));
             planner.listed_records.insert(record, is_complete);
         }
-        plan_entry(planner, &entry, cvlan, name)?;
     }
     Ok(())
-}
-
-/// An absent machine may be a removed target that was renamed or deleted since. Its file does not agree with the removal.
-fn has_known_targets(planner: &Planner, entry: &Entry<'_>) -> bool {
-    let is_absent = |target: &String| {
-        target_node_name(entry.path, target).is_ok_and(|name| planner.node_named(&name).is_none())
-    };
-    let targets = entry.values.clone().map(Vec::<String>::from);
-    targets.is_some_and(|targets| !targets.iter().any(is_absent))
 }
 
 fn plan_entry(

@@ -385,8 +385,8 @@ fn is_stated(
     }
 }
 
-/// A listed name that matches no node may be a removed member that has been renamed since, and can be renamed back. Such a list
-/// agrees only with the removal of a server that has an entry under its current name.
+/// A list that may have a machine's former name agrees only with the removal of a server that has an entry under its
+/// current name.
 fn states_membership(
     planner: &Planner,
     settings: &v1::Settings,
@@ -401,5 +401,5 @@ fn states_membership(
     let server = tenant.nodes.get(&node).filter(|it| it.owner.is_none());
     is_member
         || server.is_some_and(|it| settings.nodes.contains_key(&node_name(tenant, it)))
-        || !Vec::<String>::from(names).iter().any(|name| planner.absent_machines.contains(name))
+        || !Vec::<String>::from(names).iter().any(|name| planner.may_be_former_name(settings, name))
 }
