@@ -117,7 +117,14 @@ pub(super) fn plan_groups<'d>(
             let path = path.field(list.field());
             let absent = list.replace(planner, path, &group, names)?;
             for name in &absent {
-                planner.note(path, list.absent_code(), format!("{name} does not exist"));
+                planner.note(
+                    path,
+                    list.absent_code(),
+                    format!(
+                        "{name} does not exist, so it is not added to the group; apply again once \
+                     it exists"
+                    ),
+                );
             }
             let first = absent.into_iter().next();
             omitted.extend(first.map(|name| OmittedMember { path, group: group.id, name }));

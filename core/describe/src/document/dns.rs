@@ -101,7 +101,9 @@ pub(super) fn plan_names(planner: &mut Planner, settings: &v1::Settings) -> Resu
         let (cvlan, name) = existing.identify(planner, &entry)?;
         let path = entry.path;
         if let Some(other) = keys.insert((path.section, cvlan, name.stored()), path.name) {
-            return Err(path.invalid(format!("{other} is the same name; remove one")));
+            return Err(path.invalid(format!(
+                "the file also lists this DNS name as {other}; remove one of the entries"
+            )));
         }
         plan_entry(planner, &entry, cvlan, name.clone())?;
         if entry.kind == NameKind::Record {
@@ -167,7 +169,9 @@ fn check_not_awaited(planner: &Planner, path: Path<'_>, name: &DnsName) -> Resul
     if !planner.absent_machines.contains(&machine) {
         return Ok(());
     }
-    let detail = format!("machine {machine} gets this name when it enrols; rename one of them");
+    let detail = format!(
+        "machine {machine} gets this name when it enrols; rename the machine or the record"
+    );
     Err(path.locate(Rejection::conflict("dns_name_taken", detail)))
 }
 
@@ -191,7 +195,14 @@ fn resolve_targets(
         let name = target_node_name(path, target)?;
         match planner.resolve_node(path, &name)? {
             Some(node) => nodes.extend([node.id]),
-            None => planner.note(path, "node_not_found", format!("{name} does not exist")),
+            None => planner.note(
+                path,
+                "node_not_found",
+                format!(
+                    "{name} does not exist, so this target is skipped; apply again once it has \
+                 enrolled"
+                ),
+            ),
         }
     }
     if !targets.is_empty() && nodes.is_empty() && addresses.is_empty() {

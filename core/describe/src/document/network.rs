@@ -190,7 +190,8 @@ pub(super) fn check_sites(planner: &mut Planner, settings: &v1::Settings) -> Res
         let path = Section::Sites.entry(name);
         let Some(site) = tenant.sites.values().find(|site| *site.name == **name) else {
             name_check("site", name).map_err(|rejection| path.locate(rejection))?;
-            let detail = "a site needs a secret; create it with `cvlanctl site add`";
+            let detail = "a file cannot create a site, because a site needs a secret; create it with \
+                 `cvlanctl site add`";
             planner.note(path, "site_not_found", detail);
             continue;
         };

@@ -30,7 +30,8 @@ pub(super) fn match_owners(planner: &mut Planner, settings: &v1::Settings) {
         if names_owner(planner, &node, owner) {
             planner.owner_matches.insert(node.id);
         } else if node.owner.is_none() {
-            let detail = "this node has no owner; set one with `cvlanctl node update --owner`";
+            let detail = "this node has no owner, and a file cannot assign one; set one with `cvlanctl \
+                 node update --owner`";
             planner.note(Section::Nodes.entry(name).field("owner"), "owner_missing", detail);
         }
     }
@@ -392,7 +393,8 @@ fn update_node(
         planner.note(
             path.field("throughGateway"),
             "gateway_not_found",
-            "the CVLAN has no gateway; apply again once it has one",
+            "the CVLAN has no gateway, so this setting is skipped; apply again once it has \
+                 one",
         );
     }
     let unchanged = v1::NodeUpdateRequest::default;

@@ -297,7 +297,8 @@ impl<'n> Absent<'n> {
     ) -> bool {
         let was_empty = list.is_empty();
         for selector in list.extract_if(.., |selector| self.matches(selector)) {
-            let detail = format!("{selector} does not exist");
+            let detail =
+                format!("{selector} does not exist, so it is left out; apply again once it exists");
             planner.note_about(kind, name, field, "reference_missing", detail);
         }
         list.is_empty() && !was_empty
@@ -317,7 +318,9 @@ impl<'n> Absent<'n> {
                 &rule.name,
                 "",
                 "rule_expired",
-                "`until` is in the past".to_owned(),
+                "`until` is in the past, so the rule is skipped; remove it, or set a later \
+                     time"
+                    .to_owned(),
             );
             return Ok(None);
         }

@@ -124,7 +124,11 @@ fn prune_gateways(planner: &mut Planner, settings: &v1::Settings) -> Result<(), 
         }
         let path = Section::Gateways.entry(name);
         if gateway.node.is_some_and(|node| tenant.routes_via(node).next().is_some()) {
-            planner.note(path, KEPT, "sites or routes still use this gateway");
+            planner.note(
+                path,
+                KEPT,
+                "the gateway stays, because sites or routes still use it; delete them first",
+            );
         } else {
             let unset = GatewayCommand::Unset { tenant: gateway.tenant, cvlan: gateway.cvlan };
             planner.run(path, Command::Gateway(unset))?;
@@ -142,13 +146,24 @@ fn prune_cvlans(planner: &mut Planner, settings: &v1::Settings) -> Result<(), Re
         }
         let path = Section::Cvlans.entry(&cvlan.record.name);
         if tenant.gateways.contains_key(id) {
-            planner.note(path, KEPT, "it still has a gateway");
+            planner.note(path, KEPT, "the CVLAN stays, because it still has a gateway");
         } else if !cvlan.names.is_empty() {
-            planner.note(path, KEPT, format!("it still has {}", plural(cvlan.names.len(), "node")));
+            planner.note(
+                path,
+                KEPT,
+                format!(
+                    "the CVLAN stays, because it still has {}",
+                    plural(cvlan.names.len(), "node")
+                ),
+            );
         } else if tenant.names.in_cvlan(*id).next().is_some() {
-            planner.note(path, KEPT, "it still has DNS records or split DNS domains");
+            planner.note(
+                path,
+                KEPT,
+                "the CVLAN stays, because it still has DNS records or split DNS domains",
+            );
         } else if with_tokens.contains(id) {
-            planner.note(path, KEPT, "it still has registration tokens");
+            planner.note(path, KEPT, "the CVLAN stays, because it still has registration tokens");
         } else {
             let delete = CvlanCommand::Delete { tenant: tenant.record.id, id: *id };
             planner.run(path, Command::Cvlan(delete))?;
@@ -171,7 +186,8 @@ pub(super) fn prune_groups(
             planner.note(
                 Section::Groups.entry(&group.name),
                 KEPT,
-                "a provider's directory manages this group",
+                "the group stays, because an identity provider manages it; delete it at \
+                     that provider",
             );
             continue;
         }

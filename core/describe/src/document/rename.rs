@@ -58,7 +58,8 @@ fn node_renames(settings: &v1::Settings) -> Result<Renames<'_>, Rejection> {
         let (old_cvlan, old_name) = was.split_once('/').unwrap_or((cvlan, was));
         let cvlan_was = settings.cvlans.get(cvlan).and_then(|cvlan| cvlan.was.as_deref());
         if old_cvlan != cvlan && Some(old_cvlan) != cvlan_was {
-            let detail = "a node cannot move to another CVLAN; delete it there, and remove `was`";
+            let detail = "a node cannot move to another CVLAN; delete it from its current CVLAN, and \
+                 remove `was`";
             return Err(path.field("was").invalid(detail));
         }
         renames.insert(name, format!("{cvlan}/{old_name}"));

@@ -269,9 +269,9 @@ fn note_expired_certificates(plan: &mut Plan) {
         name: item.name.clone(),
         field: String::new(),
         code: "certificate_expired".to_owned(),
-        detail:
-            "its certificate may have expired; if it cannot connect, delete it and enrol it again"
-                .to_owned(),
+        detail: "the restored machine's certificate may have expired; if the machine cannot \
+                 connect, delete it and enrol it again"
+            .to_owned(),
     });
     plan.notes.extend(notes);
 }

@@ -50,7 +50,8 @@ impl Target {
         let found = states.iter().find_map(|state| self.find_id(state, tenant).transpose());
         let id = found.transpose()?.ok_or_else(|| {
             let detail = format!(
-                "{kind} {:?} exists neither at that moment nor today; `cvlanctl history` shows when it did",
+                "{kind} {:?} exists neither today nor at the moment to restore; check the \
+                     name and the time with `cvlanctl history`",
                 self.name
             );
             Problem::not_found("resource_not_found", detail)
