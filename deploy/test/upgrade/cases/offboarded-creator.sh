@@ -14,6 +14,6 @@ cvlanctl user delete ann --yes
 CVLAN_API_KEY=$key add_administrator before
 
 upgrade
-prints 'job outlives the access' cvlanctl status
+prints 'job is still valid, although its creator ann has lost access' cvlanctl status
 CVLAN_API_KEY=$key refuses creator_offboarded add_administrator after
 CVLAN_API_KEY=$key cvlanctl -t acme cvlan create lab

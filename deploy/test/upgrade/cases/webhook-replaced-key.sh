@@ -12,7 +12,7 @@ eventually has_received stolen before
 
 upgrade
 fails holds '.state == "paused"' webhook get pager
-prints 'outlives API key pager' cvlanctl status
+prints 'set by API key pager, which is no longer valid' cvlanctl status
 prints 'this pauses webhook stolen' cvlanctl api-key delete stolen --global --yes
 fails grep 'still valid' printed
 cvlanctl group create after
@@ -30,6 +30,6 @@ eventually prints 'webhook pager has its URL from API key pager' cvlanctl events
 eventually prints 'webhook stolen has its URL from API key stolen' cvlanctl events
 cvlanctl group create recorded
 eventually has_received pager recorded
-prints 'outlives API key pager' cvlanctl status
+prints 'set by API key pager, which is no longer valid' cvlanctl status
 holds '.state == "paused"' webhook get stolen
 fails has_received stolen after
