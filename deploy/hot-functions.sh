@@ -2,7 +2,7 @@
 # Regenerates nodes/client/hot-functions.txt, as root: deploy/hot-functions.sh OPTIMISED_CVLAN_MACHINE
 # It runs the demo with that program under Callgrind. The demo's other programs come from `make build`.
 set -euo pipefail
-machine=$(realpath "${1:?name an optimised cvlan-machine, such as target/measure/cvlan-machine}")
+machine=$(realpath "${1:?name an optimised cvlan-machine, such as target/release/cvlan-machine}")
 cd "$(dirname "$0")/.."
 . deploy/test/lib.sh
 deploy/tools.sh valgrind
