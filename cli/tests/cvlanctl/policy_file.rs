@@ -93,7 +93,7 @@ fn named_subnets_are_set_used_and_deleted() {
     let set = shell.run("policy subnet set lan 192.168.1.0/24 fd12::7").ok().out;
     assert_eq!(cells(&set)[1], ["lan", "192.168.1.0/24,fd12::7/128"]);
     shell.run("policy subnet set lan 192.168.1.7/24").fails(1, "use 192.168.1.0/24");
-    shell.run("policy allow internet any all").fails(1, "internet is a destination");
+    shell.run("policy allow internet any all").fails(1, "`internet` cannot be a source");
     let denied =
         shell.run("policy deny laptop lan 22 --to-except subnet:192.168.1.1 --name ssh").ok();
     let row = ["ssh", "deny", "tcp/22", "node:laptop", "subnet:lan except subnet:192.168.1.1/32"];

@@ -146,11 +146,13 @@ fn describe(mut entry: Entry, names: &BTreeSet<&str>, shows_authors: bool) -> St
         subjects += &format!(" and {} more", names.len() - NAMED_MAX);
     }
     let what = match entry.source {
-        _ if entry.is_merged() => "removed further revocations",
-        Source::Directory => "warning: removed the directory's revocation",
-        Source::Login => "warning: removed the identity provider's revocation",
-        Source::File => "removed a settings file's revocation",
-        Source::Command | Source::Revert | Source::Rollback => "removed a revocation",
+        _ if entry.is_merged() => "this command also undid further revocations",
+        Source::Directory => "warning: this command undid the user directory's revocation",
+        Source::Login => "warning: this command undid the identity provider's revocation",
+        Source::File => "this command undid a settings file's revocation",
+        Source::Command | Source::Revert | Source::Rollback => {
+            "this command undid an earlier revocation"
+        }
     };
     format!("{what} of {subjects}: {}", entry.origin(shows_authors))
 }

@@ -503,8 +503,9 @@ impl<'r> RuleParser<'r> {
     ) -> Result<(), Rejection> {
         match self.current.complete(rule, request) {
             Some(name) if rule.effect == Effect::Deny => Err(invalid(format!(
-                "rule {name} is disabled, and the new deny would inherit that, so this deny would \
-                 block nothing; enable or delete that rule first, or set `disabled` explicitly"
+                "rule {name} is disabled, and stays disabled when it is replaced, so this deny \
+                 would block nothing; enable or delete that rule first, or set `disabled` \
+                 explicitly"
             ))),
             _ => Ok(()),
         }
@@ -611,8 +612,8 @@ impl<'r> RuleParser<'r> {
         for term in &selector.0 {
             match term {
                 Term::Internet if is_source => {
-                    return Err("internet is a destination only, because exit nodes accept no \
-                        inbound connections; remove `internet` from the sources"
+                    return Err("`internet` cannot be a source, because exit nodes forward no \
+                        connections from the internet to nodes; use it only as a destination"
                         .to_owned());
                 }
                 Term::Subnet(name) if !self.subnets.contains_key(&**name) => {

@@ -71,9 +71,9 @@ impl Gain<'_> {
     pub fn remedy(&self) -> String {
         let kind = if self.first.node.is_some() { "node" } else { "cvlan" };
         match self.restricts {
-            _ if self.version == Version::Restorable => "confirm the pending rules with \
-                `cvlanctl change confirm`"
-                .to_owned(),
+            _ if self.version == Version::Restorable => {
+                "confirm the pending rules with `cvlanctl policy confirm`".to_owned()
+            }
             true => format!("replace the address with {kind}:{}", self.first.name),
             false => "remove the address from the rule, or replace it with node:NAME or cvlan:NAME"
                 .to_owned(),

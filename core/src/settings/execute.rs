@@ -105,7 +105,7 @@ fn resolve_all<'a>(
         for Conflict { field, what, is_done } in conflicts {
             let revision = state.revision(&(kind.resource().key)(tenant, &item.id));
             let last = revision.map(|seq| format!(" (last event: {seq})")).unwrap_or_default();
-            let subject = if field.is_empty() { "it" } else { &field };
+            let subject = if field.is_empty() { "this resource" } else { &field };
             if on_conflict == OnConflict::Reject {
                 let detail = format!(
                     "{}: {subject} {what} after the plan was made{last}; nothing was applied, so plan again",
@@ -114,7 +114,7 @@ fn resolve_all<'a>(
                 return Err(Rejection::conflict("change_conflict", detail));
             }
             if !is_done && !is_overwritten {
-                let detail = format!("{subject} {what} since{last}");
+                let detail = format!("{subject} {what} in the meantime{last}, so it is skipped");
                 notes.push(note(item, &field, "changed_since", &detail));
                 is_policy_blocked |= kind.is_policy() && on_conflict == OnConflict::Skip;
             }

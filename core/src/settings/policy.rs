@@ -188,8 +188,8 @@ fn edit_definitions(
                     step.item,
                     "",
                     IN_USE,
-                    "it is not deleted, because a newer rule or test refers to it; to delete it, \
-                     first remove that reference",
+                    "this resource is not deleted, because a newer rule or test refers to it; \
+                     to delete it, first remove that reference",
                 ));
             }
             (ResourceKind::Service, Action::Delete) => {

@@ -369,9 +369,14 @@ pub(super) fn describe(
             "the identity provider has disabled this user, so the user stays disabled",
             "this change enables a user that the identity provider has disabled",
         ),
-        EntryKind::Disabled | EntryKind::UserDisabled => {
-            ("it stays disabled", "it was disabled, and is enabled again")
-        }
+        EntryKind::Disabled => (
+            "the node was disabled earlier, and this change does not enable it",
+            "this change enables a node that was disabled",
+        ),
+        EntryKind::UserDisabled => (
+            "the user was disabled earlier, and this change does not enable the user",
+            "this change enables a user who was disabled",
+        ),
         EntryKind::KeyReplaced => (
             "the device keeps its new key",
             "this change makes the device's old, replaced key work again",
@@ -395,7 +400,8 @@ pub(super) fn describe(
                 && !entry.key.detail.is_empty() =>
         {
             (
-                "it stays deleted",
+                "this resource is not created again, because it would lack a restriction that \
+                 an earlier command had added",
                 "this change recreates the resource without a restriction that an earlier command \
                  had added, which may give access",
             )
@@ -452,9 +458,10 @@ fn describe_edit(item: &ResourceChange, part: &Part) -> (&'static str, &'static 
             "keeps the value that an earlier command set",
             "was set by an earlier command, and this change overwrites it",
         ),
-        (Part::Whole, Some(Action::Create)) => {
-            ("it stays deleted", "an earlier command deleted it, and this change creates it again")
-        }
+        (Part::Whole, Some(Action::Create)) => (
+            "an earlier command deleted this resource, so it is not created again",
+            "an earlier command deleted this resource, and this change creates it again",
+        ),
         (Part::Whole, Some(Action::Delete)) => (
             "this resource is not deleted, because an earlier command used it to restrict access",
             "this change deletes a resource that an earlier command used to restrict access, so \
@@ -463,7 +470,8 @@ fn describe_edit(item: &ResourceChange, part: &Part) -> (&'static str, &'static 
         (Part::Whole, _) => (
             "this resource is not changed, because that would undo a restriction from an earlier \
              command",
-            "an earlier command edited it, and this change overwrites that edit, which may give access",
+            "an earlier command edited this resource, and this change overwrites that edit, \
+             which may give access",
         ),
     }
 }

@@ -188,8 +188,8 @@ pub(super) fn not_restorable(kind: ResourceKind) -> Rejection {
             )
         }
         _ => format!(
-            "a deleted {noun} is not restored, because its secret cannot be recovered; create a \
-             new one"
+            "a deleted {noun} is not restored, because a revert never restores credentials; \
+             create a new one"
         ),
     };
     Rejection::conflict("not_restorable", detail)

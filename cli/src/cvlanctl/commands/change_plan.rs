@@ -109,8 +109,8 @@ pub fn print_plan(global: &Global, plan: &v1::ChangePlan) -> Result<(), Failure>
     }
     if let count @ 1.. = count(REVOCATION_UNDONE) {
         print_message(&format!(
-            "warning: this undoes {}, so revoked nodes, keys or users get their access back; \
-             check them in the plan",
+            "warning: this undoes {}, so revoked nodes, keys or users may get their access \
+             back; check them in the plan",
             plural(count, "revocation")
         ));
     }

@@ -223,8 +223,8 @@ fn failover_advice(gateway: &Gateway) -> String {
          failover to work for them, that address must move with the gateway: start both \
          vrouters with the same CVLAN_ENDPOINT, and move the address with VRRP or `vrouterd \
          --on-active`. Otherwise devices behind NAT stay offline until the vrouter with that \
-         address has been back for a minute. To keep their DNS working meanwhile, open the \
-         backup DNS port that `cvlanctl gateway get` shows",
+         address has been back for a minute. To keep the devices' DNS working meanwhile, open \
+         the backup DNS port that `cvlanctl gateway get` shows",
         gateway.endpoint
     )
 }

@@ -42,7 +42,7 @@ docs/undo.md explains which undo command to use when."
 )]
 pub struct Revert {
     /// What to revert: an event number from `cvlanctl history`, the word policy, or a type of resource: node,
-    /// cvlan, group, route, gateway, site, name, domain, user, rule, ssh-rule, service or subnet
+    /// cvlan, group, route, gateway, site, name, domain, user, rule, ssh-rule, service, subnet or tenant
     #[arg(value_name = "EVENT|NOUN")]
     subject: Option<String>,
     /// Id or name of the resource; if it was renamed, its name at the moment of --to also works

@@ -154,8 +154,10 @@ impl Verb {
                 if enabled.shown_once {
                     let detail =
                         "TOTP is enabled, but the response with the recovery codes was lost";
-                    return Err(Failure::new("secret_lost", detail)
-                        .hint("for new codes, run `cvlanctl totp disable` and enable it again"));
+                    return Err(Failure::new("secret_lost", detail).hint(
+                        "for new codes, run `cvlanctl totp disable`, then `cvlanctl totp \
+                            enable`",
+                    ));
                 }
                 print_message(
                     "TOTP is enabled, and your other sessions have ended. If you lose the \

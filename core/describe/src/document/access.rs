@@ -34,8 +34,8 @@ fn check_subject(user: &User, entry: &v1::UserSettings) -> Result<(), String> {
     let subject = user.identity.as_ref().map(|identity| &*identity.subject);
     match (entry.subject.as_deref(), required_subject(user)) {
         (Some(given), _) if Some(given) != subject => Err(format!(
-            "user {} does not have the subject (ID at the identity provider) that the file gives, \
-             and may be someone else; check with `cvlanctl user show`",
+            "user {} does not have the subject (ID at the identity provider) that the file \
+             gives, and may be someone else; check with `cvlanctl user get`",
             user.name
         )),
         (None, Some(subject)) => Err(format!(
@@ -121,8 +121,8 @@ pub(super) fn plan_groups<'d>(
                     path,
                     list.absent_code(),
                     format!(
-                        "{name} does not exist, so it is not added to the group; apply again once \
-                     it exists"
+                        "{name} does not exist or is skipped by this plan, so it is left out of \
+                         the group; resolve that, and apply again"
                     ),
                 );
             }

@@ -199,8 +199,8 @@ fn resolve_targets(
                 path,
                 "node_not_found",
                 format!(
-                    "{name} does not exist, so this target is skipped; apply again once it has \
-                 enrolled"
+                    "{name} does not exist or is skipped by this plan, so it is left out of the \
+                     record; resolve that, and apply again"
                 ),
             ),
         }

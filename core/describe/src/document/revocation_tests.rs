@@ -133,7 +133,12 @@ fn a_note_has_the_line_to_add_and_shows_the_author_only_with_users() {
     );
     for (shows_users, author) in [(true, " by ann"), (false, "")] {
         let notes = w.plan(tenant(1), &status("active"), shows_users).unwrap().notes;
-        assert_eq!(notes[0].detail, format!("it stays disabled; event {event}{author}; {hint}"));
+        assert_eq!(
+            notes[0].detail,
+            format!(
+                "the node was disabled earlier, and this change does not enable it; event {event}{author}; {hint}"
+            )
+        );
     }
     let edited = request(json!({"nodes": {"net/web": {"status": "active", "seen": event}}}), &[]);
     assert_eq!(w.apply_document(&edited), ENABLED);

@@ -418,7 +418,10 @@ impl<'p> Converter<'p> {
 
     fn test(&mut self, test: &SpannedValue) -> Result<(), String> {
         if let Some(field) = self.restricting_field(test.fields()?, TEST_FIELDS) {
-            self.note(test, format!("this test is skipped: {field} has no equivalent"));
+            self.note(
+                test,
+                format!("this test is skipped: {field} has no equivalent in CVLAN's policy tests"),
+            );
             return Ok(());
         }
         let protocol = test.field("proto").map(SpannedValue::text).transpose()?.unwrap_or_default();

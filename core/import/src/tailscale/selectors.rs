@@ -214,8 +214,13 @@ impl<'p> Selectors<'p> {
             for part in if list.is_empty() { &[] } else { list.list()? } {
                 match part.text()? {
                     owner if names_users(owner) => owners.extend(self.owner(part, owner)),
-                    owner => self
-                        .note(part, format!("{owner} is skipped as an owner: only users own tags")),
+                    owner => self.note(
+                        part,
+                        format!(
+                            "{owner} is skipped as an owner: in CVLAN, only \
+                            users and groups of users can own a tag"
+                        ),
+                    ),
                 }
             }
             if !owners.is_empty() {

@@ -119,7 +119,7 @@ impl Takeover<'_> {
             }))?;
             return Ok("disabled, because this account belonged to a deleted user of this tenant \
                 who was disabled or is still restricted by a rule; to admit the user, run \
-                `cvlanctl user enable`"
+                `cvlanctl user link` and `cvlanctl user enable`"
                 .to_owned());
         }
 

@@ -40,7 +40,7 @@ impl TenantState {
         let cause = if self.has_record(cvlan, label) {
             "already exists in this CVLAN; choose another name, or delete the record"
         } else if self.would_restore_record(cvlan, label) {
-            "would be restored if its pending deletion is rolled back; choose another name, or \
+            "will be restored if its pending deletion is rolled back; choose another name, or \
              first confirm the deletion with `cvlanctl change confirm`"
         } else {
             return Ok(());

@@ -153,7 +153,7 @@ pub(super) fn change_expiry(node: &Node, expiry: &str) -> Result<Option<Kind>, R
         "now" if node.owner.is_none() && !node.is_app() => {
             let name = &node.name;
             let detail = format!(
-                "{name} has no owner who could renew its key, so the key cannot be expired; to \
+                "{name} has no owner who could renew its key, so you cannot expire the key; to \
                  cut the node off, run `cvlanctl node disable {name}`"
             );
             Err(Rejection::conflict("key_expiry_invalid", detail))

@@ -202,7 +202,10 @@ fn check_claims(settings: &ProviderSettings) -> Result<(), Rejection> {
     }
     let uses_groups = !settings.allowed_groups.is_empty() || !settings.roles.is_empty();
     if uses_groups && settings.groups_claim.is_empty() {
-        return Err(invalid("allowed groups and role mappings need a groups claim"));
+        return Err(invalid(
+            "allowed groups and role mappings need a groups claim; name the \
+            claim that lists a user's groups with --groups-claim",
+        ));
     }
     if is_google(&settings.issuer) && !claims.contains("hd") && settings.default_role != NO_ROLE {
         return Err(Rejection::invalid(

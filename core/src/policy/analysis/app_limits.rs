@@ -169,8 +169,8 @@ fn unfiltered_device(node: &Node) -> Option<v1::PolicyWarning> {
     (node.is_device() && node.reached == Reached::Directly).then(|| {
         let detail = format!(
             "device {} uses no gateway, so it enforces no rules, and apps among its peers can \
-             reach all its ports. Put the device behind a gateway with `cvlanctl node update NAME \
-             --through-gateway`",
+             reach all its ports. Put the device behind a gateway with `cvlanctl node update \
+             NAME --through-gateway`, and give it a new WireGuard file",
             node.name
         );
         node_warning(node.id, detail)
@@ -185,7 +185,7 @@ fn unfiltered_subnets(tenant: &TenantState, app: &Node) -> Vec<v1::PolicyWarning
             "app {} does not stop hosts in {prefix} from opening connections to machines and \
              devices. The route is outbound only, but apps cannot enforce that, so only the \
              access rules apply. To block these connections, add a deny rule from \
-             subnet:{prefix}. If they are intended, set --inbound on the route",
+             subnet:{prefix}. This warning stays until you set --inbound on the route",
             app.name,
             prefix = route.prefix
         )

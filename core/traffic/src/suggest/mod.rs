@@ -55,8 +55,7 @@ pub fn suggest(names: &Names<'_>, recording: &Recording, now_ms: u64) -> v1::Pol
     if recording.is_lost(names.tenant) {
         let cause = "flow logs are missing for a part of this period, so the policy is unchanged";
         return suggester.unchanged(vec![format!(
-            "{cause}; use --since to start after the gap; traffic before that time then gets no \
-             rule"
+            "{cause}; use --since to start after the gap. Earlier traffic then gets no rule"
         )]);
     }
     if evidence.connections.is_empty() && evidence.pings.is_empty() {

@@ -108,9 +108,9 @@ fn note_if_outside_zone(record: &DnsName) {
     let zone = format!("{}.{DOMAIN}", record.cvlan);
     if !name.ends_with(&format!(".{zone}")) && record.certificates.is_none() {
         print_message(&format!(
-            "note: {name} is outside {zone}, so for this CVLAN's nodes it hides any public record \
-             of that name. If you meant an internal name, end it with .{zone}, or use no dot. For \
-             HTTPS certificates, see `cvlanctl tenant zone`"
+            "note: {name} is outside {zone}, so for this CVLAN's nodes it hides any public \
+             record of that name. If you meant an internal name, end it with .{zone}, or use a \
+             name without dots. For HTTPS certificates, see `cvlanctl tenant zone`"
         ));
     }
 }

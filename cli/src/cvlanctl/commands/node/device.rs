@@ -59,8 +59,8 @@ impl ConfigOptions {
             Ok(recorded) => return recorded,
             Err(failure) if is_unsupported(&failure) => {}
             Err(failure) => print_message(&format!(
-                "warning: the controller has not recorded this WireGuard file ({}). The file \
-                 works, but may be listed as outdated",
+                "warning: the controller has not recorded this WireGuard file ({}). You can \
+                 still use the file, but it may be listed as outdated",
                 failure.detail
             )),
         }

@@ -189,7 +189,8 @@ async fn check(client: &mut Client, t: &str, devices: Vec<Device>) -> Result<(),
         print_message(&format!(
             "warning: the controller cannot check these devices together, so it checks each \
              batch of up to {BATCH_SIZE} separately; a conflict between batches may stop the \
-             import partway; if so, correct the file and resume with --skip-existing"
+             real import partway. In that case, correct the file and resume with \
+             --skip-existing"
         ));
     }
     for batch in batches {

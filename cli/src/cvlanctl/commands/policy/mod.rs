@@ -509,7 +509,7 @@ impl PolicyClient<'_> {
                 0,
                 format!(
                     "this change deleted {tests}, because the file has none; if that was \
-                 unintended, undo it with `cvlanctl revert EVENT`"
+                     unintended, undo the whole change with `cvlanctl revert EVENT`"
                 ),
             );
         }

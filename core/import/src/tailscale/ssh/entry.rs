@@ -234,7 +234,13 @@ impl<'p> Converter<'p> {
             let selectors = if is_valid {
                 self.convert_selector(item, word, side)?
             } else {
-                self.note(item, format!("{word} is skipped for SSH: name users, groups or tags"));
+                self.note(
+                    item,
+                    format!(
+                        "{word} is skipped for SSH: the import converts only \
+                    users, groups and tags in SSH rules; name one of those instead"
+                    ),
+                );
                 Vec::new()
             };
             let is_exact = self.selectors.is_exact(word, &selectors);

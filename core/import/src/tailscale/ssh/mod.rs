@@ -173,7 +173,10 @@ impl<'p> Converter<'p> {
     fn ssh_test(&mut self, test: &'p SpannedValue, section: &Section<'_>) -> Result<(), String> {
         if let Some(field) = self.restricting_field(test.fields().unwrap_or_default(), TEST_FIELDS)
         {
-            self.note(test, format!("this test is skipped: {field} has no equivalent"));
+            self.note(
+                test,
+                format!("this test is skipped: {field} has no equivalent in CVLAN's policy tests"),
+            );
             return Ok(());
         }
         let from = self.ssh_end(test, Side::Source)?;

@@ -235,10 +235,10 @@ impl MergeCheck<'_> {
             }
         }
         unwanted.add(&unasked);
-        let reason = "Your change alone would block that access. It results from combining your \
-            change with an earlier command's edit, which --keep-restrictions keeps. Nothing was \
-            applied. A plan without --keep-restrictions names the edited settings; copy those \
-            edits into your file";
+        let reason = "Your change alone would block that access. The access results from \
+            combining your change with an earlier command's edit, which --keep-restrictions \
+            keeps. Nothing was applied. A plan without --keep-restrictions names the edited \
+            settings; copy those edits into your file";
         (!unwanted.is_empty()).then(|| (unwanted, reason.to_owned()))
     }
 }
