@@ -27,8 +27,8 @@ pub async fn serve(at: SocketAddr, mut draining: watch::Receiver<bool>) {
             let port = at.port();
             tracing::warn!(
                 "cannot listen on UDP port {port}: {error}; machines behind NAT cannot find \
-                 direct paths through this controller's STUN server, so free the port and restart \
-                 the controller"
+                 direct paths through this controller's STUN server. Make the port available, and \
+                 restart the controller"
             );
             return;
         }

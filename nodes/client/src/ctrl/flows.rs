@@ -135,7 +135,8 @@ impl LastDelivery {
         if let Err(error) = timeout(limit, delivery).await.unwrap_or(Err(ControllerError::Timeout))
         {
             tracing::warn!(
-                "cannot send the remaining flow logs to a controller: {error}; they may be lost"
+                "cannot send the remaining flow logs to a controller: {error}; the flow logs may \
+                 lack this machine's last connections"
             );
         }
     }

@@ -203,7 +203,7 @@ fn spawn_connection(
         if let Err(error) = served.await {
             tracing::warn!(
                 "a connection to cvland's control socket failed: {error}; cvlan-ctrl reconnects \
-                 automatically, but a cvlancli command must be repeated"
+                 automatically, and you can repeat a cvlancli command that failed"
             );
         }
         drop(permit);

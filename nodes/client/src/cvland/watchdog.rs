@@ -27,7 +27,7 @@ fn run() {
     if let Err(error) = start_watchdog(SYSTEMD_TIMEOUT) {
         tracing::warn!(
             "cannot start systemd's watchdog: {error}; systemd may not restart cvland if it \
-             hangs, so restart cvland to try again"
+             hangs. To start the watchdog, restart cvland"
         );
     }
     loop {

@@ -266,8 +266,8 @@ async fn fetch_package(
         let offered = String::from_utf8_lossy(offered.trim_ascii());
         ensure!(
             offered == version,
-            "{url} has the package of {offered}, not of {version}; request the version that this \
-             controller offers"
+            "{url} has the package of {offered}, not of {version}, so only {offered} can be \
+             downloaded from it"
         );
     }
     let package = fetch_file(https, url, name, PACKAGE_BYTES_MAX).await?;

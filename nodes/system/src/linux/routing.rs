@@ -74,37 +74,66 @@ impl Routing for DeviceRouting {
     fn set(&mut self, plan: RoutingPlan) -> Result<(), AddressRefused> {
         let before = std::mem::replace(&mut self.plan, plan);
         let result = self.netlink.set_link_up(self.device);
-        self.log_once("cannot bring it up", result);
+        self.log_once("cannot bring the device up, so the tunnel may carry no traffic", result);
         self.addresses_set(&before)?;
         let result = self.sources_set();
-        self.log_once("packets of connections whose route was removed may leak", result);
+        self.log_once(
+            "cannot set the rules for source addresses, so connections that lost their route may \
+             bypass the tunnel",
+            result,
+        );
         let result = reply_rules::set(&self.netlink, &before.overridden, &self.plan.overridden);
-        self.log_once("local hosts inside a routed subnet may get no replies", result);
+        self.log_once(
+            "cannot set the routing rules for replies, so local hosts inside a routed subnet may \
+             get no replies",
+            result,
+        );
         // Update the highest-priority table first, so that peer traffic never leaks in between.
         let result = self.routes_set(false).and_then(|()| self.routes_set(true));
-        self.log_once("CVLAN traffic may be misrouted", result);
+        self.log_once("cannot update the routes, so CVLAN traffic may be misrouted", result);
         let result = self.endpoint_rule_set();
-        self.log_once("peers inside a routed subnet may fail the reverse-path check", result);
+        self.log_once(
+            "cannot set the routing rule for peers' endpoints, so packets from peers inside a \
+             routed subnet may fail the reverse-path check",
+            result,
+        );
         // This fails without IPv6. The capture's self-test reports any other failure that matters.
         let _ = self.netlink.rule_add(&response_rule(self.port), true);
         let result = self.internet_set();
-        self.log_once("internet traffic may bypass the exit node", result);
+        self.log_once(
+            "cannot update the routing of internet traffic, which may bypass the exit node",
+            result,
+        );
         let result = self.ranges_set(&before);
-        self.log_once("cannot add its route", result);
+        self.log_once(
+            "cannot update the route of the CVLAN's range, so peers may be unreachable",
+            result,
+        );
         let result = self.set_reservations(&before);
-        self.log_once("Docker may choose a routed subnet for a network", result);
+        self.log_once(
+            "cannot reserve the routed subnets, so Docker may choose one for its own network",
+            result,
+        );
         let result = self.yielded_set(&before);
         self.log_once(
-            "an address that the machine needs on another network is delivered locally",
+            "cannot update the local routes, so a router, name server or controller with this \
+             machine's CVLAN address may be unreachable",
             result,
         );
         let result = self.set_sysctls();
-        self.log_once("other hosts with the same address may be unreachable", result);
+        self.log_once(
+            "cannot set the sysctls of other interfaces, so a local host with this machine's \
+             CVLAN address may be unreachable",
+            result,
+        );
         let result = for_families(|ipv6| {
             foreign_rules::exempt_transports(&self.netlink, ipv6)?;
             foreign_rules::move_behind(&self.netlink, &self.plan, ipv6)
         });
-        self.log_once("the rules of another VPN take precedence", result);
+        self.log_once(
+            "cannot reorder the routing rules, so another VPN may take the CVLAN's traffic",
+            result,
+        );
         Ok(())
     }
 

@@ -38,8 +38,8 @@ pub(super) enum RulesError {
     )]
     TooLarge,
     #[error(
-        "the vrouter has no capacity for their ACL entries; simplify the rules, or use another \
-         vrouter"
+        "the vrouter has no capacity for the rules' ACL entries; simplify the rules, or use \
+         another vrouter"
     )]
     NoCapacity,
     #[error(

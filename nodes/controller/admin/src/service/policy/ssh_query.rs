@@ -89,8 +89,8 @@ impl Requested {
         if !port_open && self.ports.contains(PORT) {
             found.warnings.extend(rules.iter().take(NAMED_MAX).map(|rule| {
                 format!(
-                    "SSH rule {} needs an open port: the access rules do not allow {} to reach {} \
-                     on {PORT}. Add an access rule for that port",
+                    "SSH rule {} needs an open port: the access rules do not allow {} to reach \
+                     {} on {PORT}. Allow that port in the access rules",
                     rule.name, from.name, to.name
                 )
             }));

@@ -51,7 +51,8 @@ pub async fn list(Call { cx, .. }: Call<op::MemberList>) -> Reply<v1::MemberList
         .await
         .unwrap_or_else(|problem| {
             warnings.push(format!(
-                "cannot show the creators of unused join tokens: {}",
+                "cannot look up the creators of unused join tokens, so the response omits the \
+                 creators: {}",
                 problem.detail
             ));
             Default::default()

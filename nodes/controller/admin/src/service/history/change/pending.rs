@@ -129,7 +129,13 @@ pub async fn run_timers(app: Arc<App>) {
         }
         for (tenant, count) in tenants_with_due_changes(&app.log.head()) {
             if let Err(Problem { code, detail, .. }) = expire(&app, tenant, count).await {
-                tracing::warn!(%tenant, code, %detail, "failed to roll back a change; will retry");
+                tracing::warn!(
+                    %tenant,
+                    code,
+                    %detail,
+                    "failed to roll back a change that was not confirmed; it stays in effect \
+                     while the controller retries"
+                );
             }
         }
     }

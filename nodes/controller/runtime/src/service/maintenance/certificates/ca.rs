@@ -47,8 +47,9 @@ pub async fn retire_former(
     {
         tracing::warn!(
             "some tokens of the former certificate authority no longer work, but could not be \
-             deleted automatically: {}. Remove them with `cvlanctl token delete`, or with \
-             `vrouter remove` or `cluster remove` for unused join tokens",
+             deleted automatically: {}. Delete registration tokens with `cvlanctl token delete`. \
+             For a vrouter or controller that never joined, run `cvlanctl vrouter remove` or \
+             `cvlanctl cluster remove`",
             problem.detail
         );
     }

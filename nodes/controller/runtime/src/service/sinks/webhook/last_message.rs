@@ -37,8 +37,8 @@ pub(super) async fn send(tenant: &str, old: &WebhookSettings, new: Option<&Webho
         let Err(failure) = receiver.send(&message, ATTEMPT_TIMEOUT).await.result else { return };
         tracing::warn!(
             why = failure.why,
-            "cannot notify a receiver that its webhook was changed or deleted; the change still \
-             applies, and no action is needed"
+            "one attempt to tell a receiver about the change or deletion of its webhook failed; \
+             the change still applies, and no action is needed"
         );
         if failure.is_refusal() {
             return;

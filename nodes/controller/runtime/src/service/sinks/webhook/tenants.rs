@@ -167,8 +167,9 @@ async fn send_messages(app: Arc<App>, webhook: Arc<Webhook>) {
     if let Some(detail) = undecided {
         tracing::warn!(
             %detail,
-            "a webhook is paused until the controller can read from the audit log when the API \
-             key that set its URL was deleted; retrying"
+            "a webhook is paused, because the API key that set its URL may be deleted, and the \
+             controller cannot read the audit log to decide whether the webhook may continue; \
+             retrying"
         );
         return sleep(RESTART_DELAY).await;
     }
