@@ -150,7 +150,7 @@ fn check_two_nats(release: Option<TailscaleRelease>, with_outages: bool) {
 
     let pair = Pair::new(&controller, "laptop", "db");
     pair.wait_for_path(&laptop, &db, "direct");
-    let status = db.cli(&["status"]);
+    let status = db.cli(&["status", "--verbose"]);
     assert!(!status.contains("malformed"), "{status}");
 
     let full_size = ["-n", "-c1", "-W60", "-s1392", "-Mdo", &pair.app_address];
