@@ -76,20 +76,6 @@ fn a_file_does_not_agree_with_the_removal_of_a_target_that_it_cannot_find() {
 }
 
 #[test]
-fn a_server_that_never_enrolled_does_not_keep_a_removed_target_out() {
-    let mut world = with_record("tls.example.net", "web mail");
-    world.ok(edit(1, "mail", None));
-    for listed in ["mail awaited", "mail awaited web"] {
-        let settings = json!({"nodes": {"net/awaited": {}}, "names": {KEY: {"to": words(listed)}}});
-        world.apply_document(&v1::ApplyRequest {
-            keep_restrictions: Some(true),
-            ..request(settings, &[])
-        });
-    }
-    assert_eq!(targets(&world), "mail web");
-}
-
-#[test]
 fn an_earlier_removal_of_a_target_does_not_block_the_revert_of_a_deletion() {
     let mut world = with_record("tls.example.net", "web mail");
     world.ok(edit(1, "mail", None));

@@ -113,7 +113,7 @@ pub(super) fn plan_names(planner: &mut Planner, settings: &v1::Settings) -> Resu
             // A record that awaits all its targets is skipped, which does not agree with its deletion.
             let is_complete = entry.values.is_some()
                 && planner.tenant().names.find(cvlan, entry.kind, &name).is_some()
-                && !nodes.any(|it| planner.may_be_former_name(settings, &it));
+                && !nodes.any(|it| planner.may_be_former_name(&it));
             planner.listed_records.insert(record, is_complete);
         }
     }

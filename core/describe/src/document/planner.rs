@@ -10,7 +10,7 @@ use cvlan_core::machine::Context;
 use cvlan_core::rejection::Rejection;
 use cvlan_core::settings::{CHANGES_MAX, ResourceKind, Scratch, diff};
 use cvlan_core::settings::{Intent, Verdict};
-use cvlan_core::state::ledger::{Entry, EntryKind, Setting, Source};
+use cvlan_core::state::ledger::{Entry, Setting, Source};
 use cvlan_core::state::{CvlanState, Node, State, TenantState};
 use cvlan_proto::v1;
 use std::collections::BTreeMap;
@@ -181,21 +181,12 @@ impl Planner {
         Err(path.locate(Rejection::not_found("node_not_found", detail)))
     }
 
-    /// Returns true if `CVLAN/NAME` is missing, and may mean a machine that was renamed or deleted. A list with such a name
-    /// does not agree with the removal of that machine, which could get its name back.
+    /// Returns true if `CVLAN/NAME` is missing, so that it may mean a machine that was renamed or deleted. A list with such a
+    /// name does not agree with the removal of that machine, which could get its name back.
     ///
-    /// The ledger has the former names of servers, also after their hold has expired. It has none of users' machines.
-    pub fn may_be_former_name(&self, settings: &v1::Settings, text: &str) -> bool {
-        let was_used = |(cvlan, name): (&str, &str)| {
-            self.cvlan_named(cvlan).is_none_or(|cvlan| {
-                let hold = EntryKind::NameHeld.key(cvlan.record.id, name);
-                let earlier = self.original.cvlans.get(&cvlan.record.id);
-                self.original.ledger.get(&hold).is_some()
-                    || earlier.is_some_and(|it| self.original.node_named(it, name).is_some())
-            })
-        };
-        let is_server = settings.nodes.get(text).is_some_and(|it| it.owner.is_none());
-        self.node_named(text).is_none() && (!is_server || text.split_once('/').is_none_or(was_used))
+    /// The held names cannot rule that out: they omit users' machines, are limited, and follow a renamed CVLAN.
+    pub fn may_be_former_name(&self, text: &str) -> bool {
+        self.node_named(text).is_none()
     }
 
     /// Counts the node of a gateway that has no key yet among the absent machines.

@@ -556,27 +556,3 @@ fn a_removed_member_does_not_return_by_changing_its_name_twice() {
     w.apply_document(&file(&["net/awaited", "net/web"]));
     assert!(has_web(&w));
 }
-
-#[test]
-fn a_server_that_never_enrolled_does_not_keep_a_removed_member_out() {
-    for (awaited, returns) in [(json!({}), true), (json!({"owner": "ann"}), false)] {
-        let mut w = office();
-        w.ok(group_of(&[1]));
-        let removal = serde_json::from_value(json!({"removeNodes": [node(1).text()]})).unwrap();
-        w.ok(Command::Group(GroupCommand::Update {
-            tenant: tenant(1),
-            id: GROUP,
-            request: removal,
-        }));
-        let group = w.first_tenant().groups[&GROUP].name.to_string();
-        for members in [json!(["net/awaited"]), json!(["net/awaited", "net/web"])] {
-            let nodes = json!({"net/awaited": awaited});
-            let settings = json!({"nodes": nodes, "groups": {&group: {"nodes": members}}});
-            w.apply_document(&v1::ApplyRequest {
-                keep_restrictions: Some(true),
-                ..request(settings, &[])
-            });
-        }
-        assert_eq!(w.first_tenant().groups[&GROUP].nodes.contains(&node(1)), returns, "{awaited}");
-    }
-}

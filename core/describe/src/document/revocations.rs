@@ -401,5 +401,5 @@ fn states_membership(
     let server = tenant.nodes.get(&node).filter(|it| it.owner.is_none());
     is_member
         || server.is_some_and(|it| settings.nodes.contains_key(&node_name(tenant, it)))
-        || !Vec::<String>::from(names).iter().any(|name| planner.may_be_former_name(settings, name))
+        || !Vec::<String>::from(names).iter().any(|name| planner.may_be_former_name(name))
 }

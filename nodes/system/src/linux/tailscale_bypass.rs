@@ -82,6 +82,7 @@ impl<'a> ChainWalk<'a> {
         for rule in
             rules.filter(|it| !it.contains(SIGNATURE_PREFIX) && !it.contains(CHROMEOS_MATCH))
         {
+            let rule = rule.split_once(" comment \"").map_or(rule, |(rule, _)| rule);
             let words = Vec::from_iter(rule.split_whitespace());
             let is_verdict = |it: &&str| ["accept", "return", "jump", "goto", "vmap"].contains(it);
             let (matches, verdict) = words.split_at(words.iter().position(is_verdict).unwrap_or(0));
@@ -215,7 +216,7 @@ mod tests {
             ("jump ts-input", "# match-set admins src counter accept", Some(Bypass::Partial)),
             ("jump ts-input", "ip daddr 100.64.0.2 tcp dport 22 accept", Some(Bypass::Partial)),
             ("jump ts-input", "ip daddr 192.0.2.1 accept", None),
-            ("jump ts-input", "ip saddr @banned drop", None),
+            ("jump ts-input", r#"ip saddr @banned drop comment "never accept these""#, None),
         ] {
             let own =
                 format!(r#"{first_rule};iifname != "tailscale0" ip saddr 100.64.0.0/10 drop"#);
