@@ -1,5 +1,6 @@
 # shellcheck shell=bash
-# A file that awaits a new server can add a removed member again. An unchanged file cannot, even if the member is renamed twice.
+# A removed member that is renamed twice stays out. A file can add it again after it has agreed with the removal,
+# which it does only while it lists no missing member.
 # Entry: 0.5.0 `apply --keep-restrictions`
 # From: 0.4.0
 pipeline() { # LISTED_NODE MEMBERS
@@ -29,10 +30,11 @@ remove_and_rename_twice
 has_members 1
 
 upgrade
-remove_and_add_again
-has_members 1
 raise_level
 remove_and_add_again
+has_members 0
+pipeline office/awaited ''
+pipeline office/awaited office/awaited,office/web
 has_members 1
 remove_and_rename_twice
 has_members 0
