@@ -68,7 +68,7 @@ async fn check_provider(context: &Context, global: &Global) -> Result<(), Failur
     let hint = format!("use --provider with one of: {}", names.join(", "));
     match (names.len(), context.provider.as_str()) {
         (0, _) => Err(Failure::new("provider_not_found", "there is no identity provider")
-            .hint("a tenant's user must specify the tenant with -t")),
+            .hint("if your account belongs to a tenant, specify the tenant with -t")),
         (1, "") => Ok(()),
         (_, "") => {
             Err(Failure::new("provider_ambiguous", "there are several identity providers")

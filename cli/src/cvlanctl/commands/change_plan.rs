@@ -34,8 +34,8 @@ pub struct Safeguards {
     /// and give demoted users their former roles
     #[arg(long)]
     undo_revocations: bool,
-    /// Do not give back access that was taken away by command or in the web UI. For example, keep a deny rule that
-    /// this change would delete. Flow logs that were turned on or off in that way also stay as they are
+    /// Keep manual edits (by command or in the web UI) that took access away, such as a new deny rule, or that
+    /// turned flow logs on or off
     #[arg(long)]
     keep_restrictions: bool,
     /// Fail if more than N pairs of nodes gain access

@@ -192,7 +192,7 @@ fn sentence(item: &Consequence) -> String {
             format!("{kind} {name} ({action}) refers to {cause}, which loses a member")
         }
         _ => format!(
-            "{cause} can enrol again: its token is active for {} until {}. An administrator can revoke it:\n    \
+            "{cause} can enrol again: its token is active for {} until {}. An administrator can revoke the token:\n    \
              cvlanctl -t {tenant} token delete {name} --yes",
             plural(item.uses_left as usize, "more machine"),
             item.expires_at.cell()

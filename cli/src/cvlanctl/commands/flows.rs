@@ -59,7 +59,7 @@ pub struct Flows {
     /// The end [default: now]
     #[arg(long, value_name = "TIME", value_parser = time_or_age)]
     until: Option<String>,
-    /// Show the newest or the largest first [default: last]
+    /// Sort by the time of last use (newest first), or by connections or bytes (most first) [default: last]
     #[arg(long, value_name = "FIELD", value_parser = ["last", "connections", "bytes"])]
     sort: Option<String>,
     /// Maximum number of rows

@@ -218,7 +218,10 @@ async fn ask_to_confirm(global: &Global, timer: &StartedTimer) -> Result<bool, F
     let global = Global { confirm_within: None, if_revision: None, ..global.clone() };
     let client = &mut Client::open(&global)?;
     if let Err(failure) = client.fetch(TenantGet { t: &timer.tenant }).await {
-        let detail = format!("the change was made, but a new connection fails: {}", failure.detail);
+        let detail = format!(
+            "the change was made, but a new connection to the controller fails: {}",
+            failure.detail
+        );
         return Err(Failure { detail, ..failure }.hint("wait for the rollback"));
     }
     print_message(&format!("a new connection to {} works", client.context.url));

@@ -231,7 +231,8 @@ async fn fetch(
                     if (&header.epoch, &header.to_seq) != (epoch, to) {
                         return Err(Failure::new(
                             "epoch_other",
-                            "the cluster has started a new epoch in the meantime",
+                            "cannot resume the backup, because the cluster has started a new epoch; \
+                             back up to another file",
                         ));
                     }
                 }

@@ -73,8 +73,8 @@ impl Selector {
     async fn find(&self, client: &mut Client, global: &Global) -> Result<String, Failure> {
         match &self.slug {
             Some(text) if text.contains('.') => {
-                Err(Failure::usage(format!("{text:?} is no tenant"))
-                    .hint("name the tenant first, as in `cvlanctl tenant zone get acme`"))
+                Err(Failure::usage(format!("{text:?} looks like a domain, not a tenant"))
+                    .hint("specify the tenant, as in `cvlanctl tenant zone get acme`"))
             }
             Some(text) => Ok(Tenant::find_exact(client, None, text).await?.message.slug),
             None => client.select_tenant(global).await,

@@ -68,8 +68,8 @@ pub struct Export {
     /// Last event to include [default: the newest]
     #[arg(long, value_name = "SEQ", value_parser = clap::value_parser!(u64).range(1..))]
     to: Option<u64>,
-    /// Make the export comparable with the output of `cvlanctl log note` that you saved at this event, for `log
-    /// verify --held`. This does not filter events
+    /// Let `log verify --held` check the export against a file saved from `cvlanctl log note`. SEQ is the number on
+    /// that file's second line. This does not filter events
     #[arg(long, value_name = "SEQ", value_delimiter = ',', value_parser = trimmed::<u64>)]
     since: Vec<u64>,
     /// Export the events of all tenants, ignoring the context's default tenant
@@ -297,13 +297,15 @@ pub async fn verify_live_log(
     let (head, signed) = verify_tree_head(&proof, &verifiers)?;
     if head.size != size {
         return Err(differs(format!(
-            "{size} events were replayed, but the signed tree has {}",
+            "the controller verified {size} events, but the signatures that it sent cover {}; \
+             verify the log on another controller",
             head.size
         )));
     }
     if hex::encode(head.root) != root {
         return Err(differs(format!(
-            "the events replay to root {root}, but the signed root is {}",
+            "this controller's log may be damaged or altered: its root hash is {root}, but the \
+             signed root is {}; verify the log on another controller",
             hex::encode(head.root)
         )));
     }

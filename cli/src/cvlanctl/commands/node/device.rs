@@ -122,7 +122,7 @@ pub async fn create(
     mut request: NodeCreateRequest,
 ) -> Result<(), Failure> {
     if matches!(key, Key::New(None)) && global.output == Format::Name {
-        return Err(Failure::usage("-o name does not print the new private key")
+        return Err(Failure::usage("-o name would lose the new private key")
             .hint("add --config-file FILE or --wg-public-key KEY"));
     }
     let cvlan = cvlan::name_or_only(client, t, cvlan).await?;
@@ -416,7 +416,7 @@ impl Reissue {
         t: &str,
     ) -> Result<(), Failure> {
         if self.config_file.is_none() && global.output == Format::Name {
-            return Err(Failure::usage("-o name does not print the new private key")
+            return Err(Failure::usage("-o name would lose the new private key")
                 .hint("add --config-file FILE"));
         }
         let node = Node::find_exact(client, t, &self.target.target).await?;
@@ -451,8 +451,10 @@ impl Reissue {
             file.remove();
         }
         if failure.is_uncertain() {
-            return Err(failure
-                .hint(format!("the key of {name} may have been replaced; run the command again")));
+            return Err(failure.hint(format!(
+                "the key of {name} may have been replaced, but the new private key was not saved; \
+                 run the command again"
+            )));
         }
         Err(failure)
     }

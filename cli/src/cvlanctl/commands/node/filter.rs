@@ -194,7 +194,7 @@ impl NodeFilter {
         let unknown = excluded.find(|name| !cvlans.contains(name));
         unknown.map_or(Ok(()), |name| {
             Err(format!(
-                "not network: CVLAN {name:?} does not exist; correct the name in the filter"
+                "CVLAN {name:?} does not exist; correct the name after `not network` in the filter"
             ))
         })
     }

@@ -557,8 +557,8 @@ impl PolicyClient<'_> {
                     "group {name} already exists, and its description is not {description}"
                 );
                 return Err(Failure::usage(fault).hint(
-                    "check that the group has the right nodes; then set its description as \
-                         shown, or omit --yes to confirm at the prompt",
+                    "the imported rules would apply to this group's nodes; if that is intended, \
+                     set its description as shown, or omit --yes to confirm at the prompt",
                 ));
             }
             print_message(&format!(
