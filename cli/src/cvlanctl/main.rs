@@ -179,7 +179,7 @@ enum Command {
     Revert(commands::revert::Revert),
     /// Show which settings changed in a period, and who changed them
     Diff(commands::diff::Diff),
-    /// Verify and export the event log, and fetch proofs
+    /// Check the event log for tampering, and export it
     #[command(subcommand)]
     Log(commands::log::Verb),
     /// Archive the controllers' diagnostics, without secrets

@@ -53,8 +53,8 @@ pub enum Verb {
         #[command(flatten)]
         whose: UserScope,
     },
-    /// Change a provider's settings; users lose their role or their sessions at once if the new settings do not
-    /// grant them
+    /// Change a provider's settings; users who no longer qualify for their role, or for login, lose that role or
+    /// their sessions at once
     Update {
         #[command(flatten)]
         target: Target,
@@ -99,7 +99,7 @@ pub struct ProviderFlags {
     /// Claim with the user's name [default: preferred_username, or else email]
     #[arg(long, value_name = "CLAIM")]
     name_claim: Option<String>,
-    /// Claim with the user's groups; with "", logins leave groups unchanged, and only SCIM or `user sync` sets them
+    /// Claim with the user's groups. Set it to "" to take groups only from SCIM or `user sync`, not from logins
     /// [default: groups]
     #[arg(long, value_name = "CLAIM")]
     groups_claim: Option<String>,

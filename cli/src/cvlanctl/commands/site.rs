@@ -168,7 +168,7 @@ impl Add {
         let secret = match &self.secret.secret_file {
             Some(path) => read_secret(path)?,
             None if global.output == Format::Name => {
-                return Err(Failure::usage("-o name does not print the new secret")
+                return Err(Failure::usage("-o name would hide the generated pre-shared key")
                     .hint("also pass --secret-file FILE"));
             }
             None => generate_secret()?,

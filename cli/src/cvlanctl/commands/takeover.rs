@@ -30,7 +30,7 @@ const ALLOW_ALL: &str = r#"{"acls": [{"action": "accept", "src": ["*"], "dst": [
 #[derive(Args)]
 #[command(after_help = "\
 Imports the users, nodes, approved routes, policy and Noise key of Headscale 0.28 or later into a \
-tenant that has no nodes. When Headscale's URL leads to the controller, its clients reconnect \
+tenant that has no nodes. Once you point Headscale's URL at the controller, the clients reconnect \
 without a new login. A repeated takeover only adds new nodes. It needs the role superadmin.
 
 Examples:
@@ -232,8 +232,8 @@ fn warn_of_custom_ranges(network: &v1::TakeoverNetwork) {
         if range.parse::<IpNet>().is_ok_and(|range| !usual.contains(&range)) {
             print_message(&format!(
                 "warning: {range} is outside {usual}, Tailscale's range for nodes, so the \
-                 imported rules treat addresses in {range} as subnets. Where a rule should \
-                 match a node, remove `subnet:` before the node's address"
+                 imported rules treat addresses in {range} as subnets. If such an address \
+                 belongs to a node, change `subnet:ADDRESS` to `ADDRESS` in the policy"
             ));
         }
     }

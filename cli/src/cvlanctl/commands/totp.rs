@@ -32,7 +32,8 @@ Examples:
   cvlanctl totp enable          shows a QR code, then asks for a code
   cvlanctl totp enable > recovery-codes.txt")]
     Enable {
-        /// Read the password from stdin and, once the secret is shown, the code
+        /// Read the password from the first line of stdin. The command then prints the TOTP secret, and reads the
+        /// authenticator's code from the second line
         #[arg(long)]
         password_stdin: bool,
     },

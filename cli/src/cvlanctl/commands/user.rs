@@ -56,7 +56,7 @@ Without --external-name, the user logs in with a password.")]
     Update {
         #[command(flatten)]
         target: Target,
-        /// Full name of at most 256 bytes; '' removes it, so that the next login at a provider sets it
+        /// Full name of at most 256 bytes; '' clears it, and the next single sign-on takes it from the identity provider
         #[arg(long, value_name = "TEXT")]
         display_name: String,
         #[command(flatten)]

@@ -26,8 +26,8 @@ The file is CSV: an export of Google's or Entra's console, or your own:
   ada@example.com,,\"it,ops\"
   bob@example.com,true,
 
-The provider's users that the file lacks are disabled. Local users never change.
-In the plan, `update` stores a user's name, display name or ID from the file.
+Users of this provider are disabled if the file does not list them. Local users never change.
+In the plan, `update` means that a user's name, display name or ID is copied from the file.
 
 Examples:
   cvlanctl -t acme user sync users.csv --provider corp --dry-run
@@ -159,7 +159,8 @@ fn warn_of_unlisted_roles(provider: &Provider, file: &user_file::Users) {
         if !listed.contains(&group.to_ascii_lowercase()) {
             print_message(&sanitize(&format!(
                 "warning: the file has no user in group {group:?}, so that group's members get \
-                 the role {role} only when they log in; check how the file spells that group"
+                 the role {role} only when they log in, not from this sync; check that the file \
+                 spells the group as the provider does"
             )));
         }
     }

@@ -109,7 +109,7 @@ pub const FAULT_KINDS: &[FaultKind] = &[
         severity: Severity::Critical,
         listed: Listed::Always,
         title: "Down",
-        meaning: "A user has run `cvlancli down`. The machine counts as offline, and still receives updates.",
+        meaning: "A user has run `cvlancli down`. The machine counts as offline, but still syncs with the controllers.",
         remedy: "Run `cvlancli up` on the machine.",
     },
     FaultKind {
@@ -213,7 +213,7 @@ pub const FAULT_KINDS: &[FaultKind] = &[
         severity: Severity::Warning,
         listed: Listed::Never,
         title: "Not installed from a package",
-        meaning: "The machine cannot upgrade itself, because CVLAN was not installed from a package. Its node shows this as `upgrade_failed`.",
+        meaning: "The machine cannot upgrade itself, because CVLAN was not installed from a package. The node's faults list this as `upgrade_failed`.",
         remedy: "Upgrade it manually, or install the package.",
     },
     FaultKind {
@@ -253,7 +253,7 @@ pub const FAULT_KINDS: &[FaultKind] = &[
         severity: Severity::Warning,
         listed: Listed::Never,
         title: "Locked",
-        meaning: "Root has run `cvlancli lock on`, so the machine accepts only the peers in its lock file. This is not an error, and only events list it as a fault.",
+        meaning: "Root has run `cvlancli lock on`, so the machine accepts only the peers in its lock file. This code is informational, and appears only in events.",
         remedy: "Nothing.",
     },
     FaultKind {
@@ -293,7 +293,7 @@ pub const FAULT_KINDS: &[FaultKind] = &[
         severity: Severity::Warning,
         listed: Listed::Always,
         title: "No SSH by identity",
-        meaning: "Servers refuse logins by SSH rules from this machine, because its agent cannot stop its containers from logging in as the machine. SSH keys still work.",
+        meaning: "SSH rules grant this machine no logins, because its agent cannot stop local containers from impersonating the machine. SSH keys still work.",
         remedy: "Upgrade CVLAN on the machine and restart `cvland`, or exclude the machine from the SSH rule with `--except`.",
     },
     FaultKind {
@@ -301,7 +301,7 @@ pub const FAULT_KINDS: &[FaultKind] = &[
         severity: Severity::Warning,
         listed: Listed::Never,
         title: "SSH sources not confirmed",
-        meaning: "The machine was upgraded, but still runs `cvland` 0.4, so its containers can use a new SSH rule until the machine has received that rule.",
+        meaning: "The upgraded machine still runs `cvland` 0.4. When a new SSH rule grants it logins, its containers can log in too, until the machine syncs and blocks them.",
         remedy: "Restart `cvland` on the machine.",
     },
     FaultKind {
@@ -325,7 +325,7 @@ pub const FAULT_KINDS: &[FaultKind] = &[
         severity: Severity::Warning,
         listed: Listed::Never,
         title: "Backup DNS down",
-        meaning: "A gateway's backup DNS server is not running, so devices depend on the gateway for DNS.",
+        meaning: "A gateway's backup DNS server is not running, so devices lose DNS whenever they cannot reach the gateway.",
         remedy: "Run `vrouterctl status` on its vrouter. Free the UDP port, or change `vrouterd --backup-dns-endpoint`.",
     },
     FaultKind {

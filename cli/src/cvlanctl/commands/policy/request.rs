@@ -24,7 +24,7 @@ pub struct ChangeOptions {
     /// Roll the change back after this time, such as 5m, unless you run `cvlanctl policy confirm`
     #[arg(long, value_name = "TIME", value_parser = parse_seconds)]
     confirm_within: Option<u64>,
-    /// Do not prompt; only deletions have a prompt
+    /// Do not ask for confirmation of a deletion; other changes never ask
     #[arg(short, long)]
     pub yes: bool,
 }

@@ -453,7 +453,11 @@ impl<'a> Creator<'a> {
     }
 
     fn incomplete_error(&self, failure: Failure) -> Failure {
-        failure.hint(format!("some access that {} granted is still valid", self.name))
+        failure.hint(format!(
+            "some access that {} granted is still valid; check the users, API keys, tokens and \
+             nodes that it created",
+            self.name
+        ))
     }
 }
 

@@ -54,8 +54,8 @@ struct Input {
     max_lost: Option<u64>,
     #[command(flatten)]
     safeguards: Safeguards,
-    /// Also apply a node's settings to a machine that chose the node's name itself, through its host name. By
-    /// default such a machine is skipped, because any host could pick that name to gain its access
+    /// Also configure machines that match a node in the files only by their self-chosen host name. They are skipped
+    /// by default, because any host could claim a name to gain that node's access
     #[arg(long)]
     accept_machines: bool,
     /// Allow the files to move a CVLAN to another range, which gives its nodes new addresses. Widening a range does
@@ -160,7 +160,8 @@ impl Submission {
             let (size, limit) = (length.div_ceil(1 << 20), REQUEST_BYTES_MAX >> 20);
             let detail = format!("as JSON the settings have {size} MiB; the limit is {limit} MiB");
             return Err(invalid(detail).hint(
-                "list only the nodes that you manage, or send them in parts without --prune",
+                "list only the nodes that you manage, or split the files and apply each part \
+                 without --prune",
             ));
         }
         let route = || operation::<O>(Some(&self.tenant.id), "");
