@@ -75,8 +75,8 @@ fn of_unused_links(state: &State, provider: &Provider) -> Vec<v1::AccessWarning>
             user.identity.as_ref().filter(|it| it.subject.is_empty() && it.matches_email)?;
         let other = by_claim.get(provider.name_hash(&identity.external_name).as_str())?;
         let detail = format!(
-            "user {} awaits a first login, but {} logs in as user {other}, so one person has \
-             two users in CVLAN; delete the one that is not needed",
+            "user {} awaits a first login, but its linked account {} logs in as user {other}, so \
+             one person has two users in CVLAN; delete the one that is not needed",
             user.name, identity.external_name
         );
         Some(warning("link_unused", "user", user.id.text(), &user.name, detail))

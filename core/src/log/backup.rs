@@ -201,7 +201,8 @@ impl Checker {
         }
         if entry.events.is_empty() || entry.events.len() as u64 > to + 1 - expected_seq {
             return Err(self.fault(format!(
-                "invalid entry of {} events; the backup ends at event {to}",
+                "the backup is damaged: an entry of {} events is empty or runs past the last \
+                 event, {to}",
                 entry.events.len()
             )));
         }
@@ -222,7 +223,10 @@ impl Checker {
             .map_err(|e| self.fault(format!("invalid signed note: {e}")))?;
         let root = self.tree.root();
         if head != (TreeHead { origin: origin(epoch), size: header.to_seq, root }) {
-            return Err(self.fault("the root of the events does not match the signed root"));
+            return Err(self.fault(
+                "the backup is damaged or was altered: the hash of its events does not match the \
+                 signed root hash",
+            ));
         }
         let signers = match self.voter_keys.as_slice() {
             [] => None,

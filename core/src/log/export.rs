@@ -352,7 +352,10 @@ impl Checker {
             seq if next_seq < first => {
                 return Err(self.fault_at(
                     seq,
-                    format!("found in place of event {next_seq}, which should be hidden"),
+                    format!(
+                        "the export is inconsistent: this event is in place of event {next_seq}, \
+                         which should be hidden because it precedes the exported range"
+                    ),
                 ));
             }
             seq if seq > next_seq => {
@@ -501,9 +504,11 @@ impl Checker {
         let leaves = 1u64.checked_shl(hidden.level).unwrap_or_default();
         let end = (next_seq - 1).checked_add(leaves).filter(|end| *end <= header.to_seq);
         if header.tenant_id.is_empty() && end.is_none_or(|end| end >= header.from_seq) {
-            return Err(
-                self.fault_at(next_seq, "the event is hidden, but the export covers all tenants")
-            );
+            return Err(self.fault_at(
+                next_seq,
+                "the event is hidden, but the export covers all tenants and must show it; the \
+                 export is incomplete",
+            ));
         }
         let root = <[u8; 32]>::try_from(hidden.root.as_ref());
         let (Some(end), Ok(root)) = (end, root) else {
@@ -524,7 +529,8 @@ impl Checker {
         if !self.tree.push_subtree(hidden.level, root) {
             return Err(self.fault_at(
                 next_seq,
-                "a hidden range of this size cannot start here: an earlier event is missing or extra",
+                "the export is damaged or was altered: an earlier event is missing or extra, so a \
+                 hidden range of this size cannot start here",
             ));
         }
         self.hidden += leaves;

@@ -89,8 +89,11 @@ pub fn unpack(settings: &mut v1::Settings, tenant: &TenantState) -> Result<(), R
     for key in Vec::from_iter(settings.cvlans.keys().cloned()) {
         let Some((name, minimum)) = key.split_once(NEEDS_APPROVAL) else { continue };
         let path = Section::Cvlans.entry(&key);
-        let minimum = Approval::of(minimum)
-            .ok_or_else(|| path.invalid("the name of this entry must end in `users` or `all`"))?;
+        let minimum = Approval::of(minimum).ok_or_else(|| {
+            path.invalid(
+                "this entry sets a CVLAN's approval, so its name must end in `users` or `all`",
+            )
+        })?;
         settings.cvlans.remove(&key);
         let cvlan = settings.cvlans.get_mut(name).ok_or_else(|| {
             path.invalid(format!(

@@ -247,8 +247,8 @@ fn parse_addresses(
     fn parse<A: std::str::FromStr>(path: Path<'_>, text: &str) -> Result<Option<A>, Rejection> {
         let invalid = |_| {
             path.invalid(format!(
-                "{text:?} is not an address of this field's IP version; write one without a \
-                 prefix length"
+                "{text:?} is not an address for this field; `ipv4` takes an IPv4 address and \
+                 `ipv6` an IPv6 address, without a prefix length"
             ))
         };
         (!text.is_empty()).then(|| text.parse().map_err(invalid)).transpose()

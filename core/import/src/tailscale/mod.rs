@@ -387,8 +387,8 @@ impl<'p> Converter<'p> {
             self.note(
                 grant,
                 format!(
-                    "{name}: app has no equivalent: access rules match ports only, so the \
-                     import ignores that field"
+                    "{name}: the field app has no equivalent, so it is ignored; CVLAN's access \
+                     rules grant no application capabilities"
                 ),
             );
         }

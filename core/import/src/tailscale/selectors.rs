@@ -294,9 +294,9 @@ impl<'p> Selectors<'p> {
             self.note(
                 part,
                 format!(
-                    "*@{domain} becomes group {name}, which contains the users whose e-mail \
-                     address is their user name plus @{domain}. The group does not update \
-                     itself, so add password-login users and future users to it yourself"
+                    "*@{domain} becomes group {name}, which contains each user NAME whose e-mail \
+                     address is NAME@{domain}. The group does not update itself; add users who \
+                     log in with a password, and future users, yourself"
                 ),
             );
         }

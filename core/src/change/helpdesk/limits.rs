@@ -101,8 +101,7 @@ impl Limits<'_> {
 fn check_own_revocations(name: &str, in_force: &[Arc<Entry>]) -> Result<(), Rejection> {
     match in_force.iter().find(|it| it.author_role() != Some(Role::Helpdesk)) {
         Some(other) => refuse(format!(
-            "enable {name}, because this role may enable only what the help desk has disabled, \
-             and cannot undo {}",
+            "enable {name}, because the help desk may undo only its own revocations, not {}",
             other.origin(true)
         )),
         None => Ok(()),

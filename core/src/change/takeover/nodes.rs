@@ -103,7 +103,7 @@ impl Takeover<'_> {
         // The ledger does not record the deletion of an ephemeral node.
         if self.is_repeat && node.ephemeral {
             return Err(invalid(
-                "a repeated takeover adds no ephemeral node; register the node again with a \
+                "only the first takeover adds ephemeral nodes; register this node again with a \
                  token",
             ));
         }

@@ -35,7 +35,7 @@ impl Takeover<'_> {
                         SKIPPED,
                         "user",
                         &user.name,
-                        "a repeated takeover creates no user; if the user is needed, run \
+                        "only the first takeover creates users; if this user is needed, run \
                          `cvlanctl user create`",
                     );
                     continue;

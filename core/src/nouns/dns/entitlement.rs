@@ -133,9 +133,9 @@ impl NameEntry {
         }
         (!names.is_empty()).then(|| {
             format!(
-                "the targets of {} can obtain certificates that also cover the records of other \
-                 nodes: {list}. If that is not intended, move the listed records out of this \
-                 record's domain",
+                "the nodes that {} points to can obtain certificates for names that point \
+                 elsewhere: {list}. They could impersonate those services; to prevent that, give \
+                 the services names outside {name}",
                 self.name.labels()
             )
         })
@@ -148,8 +148,8 @@ impl NameEntry {
             IpAddr::V6(address) => ranges.ipv6.is_some_and(|range| range.contains(address)),
         })?;
         Some(format!(
-            "the target {address} of {} obtains no certificate, because it is an address; if the \
-             node needs a certificate, specify the node by its name",
+            "the node at {address} obtains no certificate through an address in the record {}; if \
+             it needs one, replace the address with the node's name",
             self.name.labels()
         ))
     }
@@ -160,9 +160,9 @@ impl NameEntry {
         let app = apps.find(|node| tenant.app_public_name(node).is_some_and(|it| it == name))?;
         let cvlan = &tenant.cvlans.get(&self.cvlan)?.record.name;
         Some(format!(
-            "the app {} takes {name} as its own name for `tailscale serve`, and then knows its \
-             peers only by their full names. Use names such as NODE.{cvlan}.{DOMAIN} in the app's \
-             `--exit-node`, and with its SOCKS or HTTP proxy",
+            "the app {} takes {name} as its own name for `tailscale serve`, so short peer names \
+             stop working in its `--exit-node` and its SOCKS or HTTP proxy; use full names such \
+             as NODE.{cvlan}.{DOMAIN}",
             app.name
         ))
     }
