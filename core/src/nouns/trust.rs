@@ -72,8 +72,8 @@ pub fn check_customer_claim(
         return Ok(());
     }
     Err(trust_invalid(format!(
-        "every customer can get tokens from {issuer}, so this trust would accept other customers' \
-         jobs; create the trust with one of the claims {}",
+        "{issuer} issues tokens to all its customers, so this trust would accept other \
+         customers' jobs; create the trust with one of the claims {}",
         specific.join(", ")
     )))
 }

@@ -68,9 +68,10 @@ fn parse_name(name: &str) -> Result<String, String> {
     match parse_prefix(name).transpose()? {
         None if name == EXIT_NODE => Ok(name.to_owned()),
         None => Err(format!("expected a prefix such as 192.168.0.0/16, or {EXIT_NODE}")),
-        Some(prefix) if prefix.prefix_len() == 0 => {
-            Err(format!("write {EXIT_NODE} for exit nodes, or name the range of your subnets"))
-        }
+        Some(prefix) if prefix.prefix_len() == 0 => Err(format!(
+            "autoApprovers does not accept a /0 prefix; write {EXIT_NODE} for exit nodes, or \
+             a narrower prefix for subnets"
+        )),
         Some(prefix) => Ok(prefix.to_string()),
     }
 }

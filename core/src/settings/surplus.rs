@@ -122,8 +122,8 @@ impl Surplus {
         let cause = match self.edits.iter().all(|it| self.compared.contains(it)) {
             true => "That version still allows other access that your change removes",
             false => {
-                "That version allows access that your change does not. The command is too old to \
-                 check where this access came from"
+                "That version allows access that your change does not. The controller cannot \
+                 check where this access came from, because the command is too old"
             }
         };
         let detail = format!(

@@ -28,7 +28,11 @@ pub(crate) fn load(mut bytes: &[u8]) -> Result<State, Unreadable> {
     while !bytes.is_empty() {
         let saved =
             SavedRow::decode_length_delimited(&mut bytes).map_err(|e| corrupt(e.to_string()))?;
-        let row = saved.row.ok_or_else(|| corrupt("this version does not support a row's kind"))?;
+        let row = saved.row.ok_or_else(|| {
+            corrupt(
+                "a record is of an unknown kind; if a newer version wrote it, upgrade this program",
+            )
+        })?;
         if let Row::Tenant(row) = &row {
             tenant = TenantId(id(&row.id)?);
         }

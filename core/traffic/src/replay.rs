@@ -116,8 +116,8 @@ pub fn replay(
     for (verb, list) in [("block", maybe_blocked), ("allow", maybe_unblocked)] {
         if !list.is_empty() {
             found.warnings.push(format!(
-                "the change may {verb} {} for which the flow logs lack the ports, internet \
-                 address or exit node; check these yourself: {}",
+                "the change may {verb} {}. The result is uncertain, because the flow logs lack \
+                 the ports, internet address or exit node. Check this traffic yourself: {}",
                 plural(list.len(), "conversation"),
                 name_some(list.iter().map(|it| recording.describe(before.tenant, it)))
             ));

@@ -84,7 +84,10 @@ fn translation_warning(tenant: &TenantState, cvlan: &Cvlan, address: IpAddr) -> 
     }
 
     let published = Vec::from_iter(published).join(" or ");
-    Some(format!("no route covers {address}, but it is reachable as {published}; use that address"))
+    Some(format!(
+        "a route translates {address}, so it is reachable as {published}; use the \
+         translated address"
+    ))
 }
 
 impl NameEntry {

@@ -60,8 +60,9 @@ pub(crate) fn check_network(
     prefix: IpNet,
 ) -> Result<(), Rejection> {
     permit(state, actor, Permission::ClusterWrite, TenantId::default()).map_err(|rejection| {
-        let detail = "only a superadmin may add a route to a network of the vrouter's host; specify a \
-             machine that runs cvlan-ctrl";
+        let detail = "only a superadmin may add a route through a gateway to a network of the \
+             vrouter's host; ask a superadmin, or route through a machine that runs \
+             cvlan-ctrl";
         Rejection::forbidden(rejection.code, detail)
     })?;
     if let Some(gateway) = tenant.gateways.get(&gateway.cvlan) {

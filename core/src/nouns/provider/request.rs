@@ -88,7 +88,9 @@ pub(super) fn check(settings: &ProviderSettings, tenant: TenantId) -> Result<(),
     check_roles(settings, tenant)?;
     if !LIFETIME_DAYS.contains(&settings.lifetime_days) {
         let (min, max) = (LIFETIME_DAYS.start(), LIFETIME_DAYS.end());
-        return Err(invalid(format!("the lifetime must be between {min} and {max} days")));
+        return Err(invalid(format!(
+            "the lifetime of sessions and node keys must be between {min} and {max} days"
+        )));
     }
     if (1..MAX_AGE_MIN_S).contains(&settings.max_age_seconds) {
         return Err(invalid(format!(
@@ -210,8 +212,8 @@ fn check_claims(settings: &ProviderSettings) -> Result<(), Rejection> {
     if is_google(&settings.issuer) && !claims.contains("hd") && settings.default_role != NO_ROLE {
         return Err(Rejection::invalid(
             "provider_unrestricted",
-            "every Google account could log in; require the claim hd=YOUR-DOMAIN, or set the \
-             default role none and provision the users",
+            "with these settings, every Google account could log in; require the claim \
+             hd=YOUR-DOMAIN, or set the default role to `none` and provision the users",
         ));
     }
     Ok(())
@@ -224,7 +226,8 @@ fn check_roles(settings: &ProviderSettings, tenant: TenantId) -> Result<(), Reje
         let role = role?;
         if role == Role::Superadmin.as_str() {
             return Err(invalid(
-                "a provider never gives the role superadmin; link an existing superadmin instead",
+                "a provider cannot assign the role superadmin; to let an existing superadmin log \
+                 in through the provider, use `cvlanctl user link`",
             ));
         }
         role_check(role, tenant)?;

@@ -108,7 +108,7 @@ impl Finding<'_> {
             );
         }
         if causes.is_empty() {
-            causes.push("no machine matches its `from` or its `to`".to_owned());
+            causes.push("at least one of `from` and `to` matches no machine".to_owned());
         }
         match self.is_idle {
             true => format!("{owner} {NO_EFFECT_YET}: {}", causes.join("; ")),

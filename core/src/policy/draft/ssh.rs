@@ -152,7 +152,8 @@ impl RuleParser<'_> {
             return Err(FieldError::new(
                 "ssh",
                 format!(
-                    "ssh is {account}, but a test is about one account; name it, such as deploy"
+                    "{account} can match several accounts, but a test checks one account; set \
+                     `ssh` to an account name, such as deploy"
                 ),
             ));
         }
@@ -208,7 +209,9 @@ fn check_account(field: &'static str, name: &str) -> Result<(), FieldError> {
     let hint = match name {
         _ if is_account_name(name) => return Ok(()),
         "*" if field == "as" => {
-            "list non-root for ordinary users, and name root and system accounts".to_owned()
+            "list non-root to match all ordinary accounts; root and system accounts must be \
+             listed by name"
+                .to_owned()
         }
         "autogroup:nonroot" if field == "as" => "use non-root".to_owned(),
         _ if name.starts_with("localpart:") && field == "as" => "use own-name".to_owned(),

@@ -301,8 +301,8 @@ impl<'s> Suggester<'s> {
         let wide = name_all(Vec::from_iter(wide).iter());
         (!wide.is_empty()).then(|| {
             format!(
-                "rules that open more than was recorded (review them; an example of the extra \
-                 access follows each name): {wide}"
+                "rules that open more than the recorded traffic needs; review them (examples in \
+                 parentheses): {wide}"
             )
         })
     }

@@ -195,7 +195,7 @@ Other accounts keep their keys and passwords. It needs systemd, nftables, and Op
         after_help = "\
 Examples:
   sudo cvlancli lock on web backup   admit only these peers
-  cvlancli lock line                 on a new peer: print its line
+  cvlancli lock line                 on a new peer: print the arguments for `lock add`
   sudo cvlancli lock add laptop KEY 10.64.0.7
   sudo cvlancli lock off
 

@@ -47,7 +47,9 @@ pub(super) async fn publish(
     Ok(match timeout(ATTEMPT_TIMEOUT, post).await.unwrap_or(Err(ControllerError::Timeout)) {
         Ok(_) => ChallengeOutcome::Published,
         Err(error) if error.code() == "route_not_found" => ChallengeOutcome::Refused(
-            "the controller is too old for certificates; upgrade it".into(),
+            "the controller is too old to publish DNS challenges for HTTPS certificates; upgrade \
+             it"
+            .into(),
         ),
         Err(error) if error.is_final() => ChallengeOutcome::Refused(error.to_string()),
         Err(error) => ChallengeOutcome::Failed(format!("{url}: {error}")),
