@@ -181,8 +181,8 @@ impl<T: Tunnel> Daemon<T> {
                 aside
                     .map(|()| {
                         tracing::error!(
-                            "{error}; moved the file aside, so the \
-                     tunnel stays down until cvlan-ctrl sends the configuration again"
+                            "{error}; cvland moved the file aside, and the tunnel stays down \
+                             until cvlan-ctrl automatically resends the configuration"
                         )
                     })
                     .map(|()| None)

@@ -234,8 +234,9 @@ impl<T: Tunnel> Daemon<T> {
             tokio::time::sleep(RESOLVE_INTERVAL).await;
         }
         Err(format!(
-            "the gateway on {interface} does not reply, so the network cannot be recognised; \
-             `cvlancli set --overlap local` prefers every local network"
+            "cannot trust the network on {interface}: its default gateway, which identifies it, \
+             does not reply; try again, or run `cvlancli set --overlap local` to prefer every \
+             local network to the tunnel"
         ))
     }
 

@@ -21,7 +21,8 @@ impl<T: Tunnel> Daemon<T> {
         ) else {
             return Reply::error(
                 "challenge_invalid",
-                "a field of the controller's enrolment challenge has the wrong length",
+                "cannot enrol this machine: the controller sent a malformed challenge; check \
+                 that the agent and the controller run compatible versions",
             );
         };
         let shared = self.key.diffie_hellman(&PublicKey::from(key));

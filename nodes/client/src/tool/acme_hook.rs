@@ -44,7 +44,10 @@ fn parse(
             (Some(domain), Some(value)) => {
                 (format!("_acme-challenge.{}", domain.trim_start_matches("*.")), value)
             }
-            _ => bail!("certbot or lego runs this command; see `cvlancli acme-hook --help`"),
+            _ => bail!(
+                "no ACME challenge was given; run this command as a hook of certbot \
+                 or lego, as `cvlancli acme-hook --help` shows"
+            ),
         },
         _ => bail!("expected `present NAME VALUE` or `cleanup`; with lego, do not set EXEC_MODE"),
     };
@@ -61,7 +64,9 @@ pub async fn run(daemon: &DaemonLocation, hook: &AcmeHook) -> Result<()> {
             Ok(Some(ChallengeOutcome::Published)) => return Ok(()),
             Ok(Some(ChallengeOutcome::Refused(cause))) => bail!(cause),
             Ok(Some(ChallengeOutcome::Failed(cause))) => cause,
-            Ok(None) => "cvlan-ctrl does not respond; run this on the record's machine, and see `cvlancli status`".to_owned(),
+            Ok(None) => "cvlan-ctrl does not respond; run this command on the machine that \
+                 the DNS name points to, and see `cvlancli status`"
+                .to_owned(),
             Err(error) if error.is::<NotPermitted>() => return Err(error),
             // The daemon is starting or stopping.
             Err(error) => error.to_string(),

@@ -246,7 +246,7 @@ fn failure_warning(ifname: &str, error: &str, is_partial: bool) -> Warning {
     };
     let detail = format!(
         "cannot route DNS queries to cvland ({error}), so {effect}; allow port 53 on {ifname} in \
-         the firewall and its reverse-path filter, or run `cvlancli set --accept-dns=false`"
+         the firewall, also in any rpfilter rule, or run `cvlancli set --accept-dns=false`"
     );
     Warning { code: "dns_capture_failed".to_owned(), detail, ..Warning::default() }
 }

@@ -38,11 +38,11 @@ pub(super) async fn find_bypass(host: &Host, responder: &Responder) -> Option<Wa
 
     (responder.received.load(Relaxed) == received).then(|| Warning {
         code: "dns_bypassed".to_owned(),
-        detail:
-            "Docker forwards DNS queries from the host, so they bypass cvland and any exit node; \
-             start the agent's container with `--dns ADDRESS`. If it shares another container's \
-             network, give that container the option"
-                .to_owned(),
+        detail: "Docker forwards this container's DNS queries through the host, so they bypass \
+             cvland and any exit node; start this container with `--dns ADDRESS`, the address of \
+             a name server. If it shares another container's network, give that container the \
+             option"
+            .to_owned(),
         ..Warning::default()
     })
 }

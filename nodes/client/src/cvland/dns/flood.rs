@@ -83,9 +83,9 @@ pub(super) async fn isolate_floods(
             Err(_) if !interface_exists(&ifname) => continue,
             Err(error) => {
                 let detail = format!(
-                    "cannot move a flood of DNS queries off {ifname} ({error}), so it may slow the tunnel; \
-                     this needs the kernel modules sch_ingress, cls_u32 and act_mirred, and no \
-                     `ingress` qdisc on {ifname}"
+                    "cannot move a flood of DNS queries to a separate interface ({error}), so the \
+                     flood may slow the tunnel; load the kernel modules sch_ingress, cls_u32 and \
+                     act_mirred, and check that {ifname} has no `ingress` qdisc"
                 );
                 tracing::warn!("{detail}");
                 let code = "dns_flood_not_isolated".to_owned();

@@ -218,7 +218,8 @@ impl SshRedirect {
         {
             self.next_update = Some(RETRY_INTERVAL);
             return Err(format!(
-                "SSH by identity cannot redirect port 22 with nft_tproxy: {error}"
+                "SSH by identity cannot redirect port 22: {error}; check that the kernel module \
+                 nft_tproxy is available"
             ));
         }
         self.script = Some(script);

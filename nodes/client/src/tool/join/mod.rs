@@ -135,7 +135,8 @@ pub async fn run(daemon: &DaemonLocation, join: &Join, format: Format) -> Result
     );
     ensure!(
         is_renewal || !is_enrolled,
-        "this machine is already enrolled, but not as yours at {url}; to move it, run `cvlancli leave` first"
+        "this machine is already enrolled, but your account at {url} does not own it; to enrol \
+         it under that account, run `cvlancli leave` first"
     );
     if !is_renewal {
         join.limit_forwarding(daemon).await?;
@@ -157,7 +158,8 @@ pub async fn run(daemon: &DaemonLocation, join: &Join, format: Format) -> Result
             if !is_renewed(&after) {
                 status::show(&after, false, format)?;
                 bail!(
-                    "this machine has not received the renewal from its controller; check the status above"
+                    "the controller has not confirmed that this machine's key is renewed; fix \
+                     any problem in the status above, then run the command again"
                 );
             }
             store_url()?;

@@ -94,7 +94,8 @@ pub async fn run(daemon: &DaemonLocation, command: LockCommand, format: Format) 
             let status = daemon.status().await?;
             ensure!(
                 status.running && status.lock.is_some(),
-                "the hosts file may still have the controller's names; restart cvlan-ctrl"
+                "cvlan-ctrl has not confirmed the lock, so the hosts file may still have names \
+                 that are not in the lock file; restart cvlan-ctrl"
             );
             let own = status.addresses.first().and_then(|it| it.parse::<IpNet>().ok());
             if let Some(own) = own.map(|it| it.addr()).filter(|it| !file.table.is_local(*it)) {

@@ -13,7 +13,7 @@ use std::path::PathBuf;
 pub enum ServiceStep {
     /// Select the system account that the agent runs as, and prepare a rollback to an older version
     User,
-    /// Serve one request of a daemon on standard input, as root
+    /// Perform one privileged operation for the agent, as root; reads the request from standard input
     Helper,
     /// Block private traffic until cvland runs
     Block {

@@ -138,7 +138,8 @@ fn check_settings() -> Result<()> {
         let has_line = |wanted: &str| text.lines().any(|line| line == wanted);
         ensure!(
             !has_line("RuntimeDirectory=cvlan") || has_line("User=cvlan"),
-            "{} shares /run/cvlan as root; rewrite that unit from the packaged one, which has User=cvlan",
+            "{} shares /run/cvlan with the agent, but lacks User=cvlan; recreate that unit from \
+             a copy of the packaged unit",
             unit.display()
         );
     }

@@ -60,9 +60,9 @@ pub(super) async fn check_limits(addresses: &[IpAddr]) -> Result<Vec<IpAddr>> {
     settings.check_pam()?;
     if let Err(error) = last_valid_config::save().await {
         tracing::warn!(
-            "cannot save a fallback copy of sshd's configuration: {error:#}; check edits of \
-             sshd_config with `sshd -t`, because an invalid edit may briefly lock out peers with \
-             an SSH rule"
+            "cannot save a fallback copy of sshd's configuration: {error:#}. If sshd_config \
+             becomes invalid, peers that use SSH by identity may briefly be unable to log in; \
+             check each edit with `sshd -t`"
         );
     }
     if has_current_setup() { find_excluded(&settings, addresses).await } else { Ok(Vec::new()) }

@@ -21,10 +21,10 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 pub enum PamStep {
     /// Succeed if an SSH rule allows the account
     Identity,
-    /// Succeed if the host's own authentication decides about the account
+    /// Succeed if the account may try the host's ordinary authentication, such as a password
     Host,
-    /// Succeed if the host's own authentication must not decide about the account. Unlike `host`, this step lets
-    /// the host decide if cvlancli is missing
+    /// Succeed if the account must not use the host's ordinary authentication. Unlike `host`, this step
+    /// leaves that authentication available if cvlancli is missing
     Veto,
     /// Report that the session begins
     Session,

@@ -119,8 +119,9 @@ impl Sshd {
         let output = output.context("the self-test needs ssh; install the OpenSSH client")?;
         if !is_reached {
             bail!(
-                "sshd does not use the PAM service {}; it needs valid PAM files, pam_exec, and OpenSSH 8.4 without a built-in service \
-                 name, or 9.8. Its self-test printed:\n{}",
+                "sshd does not use the PAM service {}; check that the PAM files are valid and \
+                 pam_exec is installed. OpenSSH must be 9.8 or later, or 8.4 or later if built \
+                 without a fixed PAM service name. The self-test printed:\n{}",
                 self.service,
                 String::from_utf8_lossy(&output.stderr).trim()
             );

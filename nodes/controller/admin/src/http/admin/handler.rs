@@ -306,7 +306,8 @@ impl RoutedRequest<'_> {
         }
         if self.route.access == Access::Public {
             return Err(at_unsupported(
-                "a public route does not show past moments; omit the parameter `at`",
+                "an API route that needs no login cannot show past state; omit the parameter \
+                 `at`",
             ));
         }
         let credential = auth_result?;

@@ -181,7 +181,11 @@ impl Backup {
         if self.next > self.to + 1 {
             return Err(Problem::invalid(
                 "seq_within",
-                format!("event {} is in the middle of an entry", self.to),
+                format!(
+                    "a backup cannot end at event {}, which was written together \
+                     with the next event; choose another event",
+                    self.to
+                ),
             ));
         }
         match out.is_empty() {
