@@ -66,7 +66,7 @@ pub enum RuntimeError {
     #[error("{0}")]
     Setup(String),
     /// The log is open but accepts no commands.
-    #[error("the log still accepts no commands after {} s", WRITABLE_TIMEOUT.as_secs())]
+    #[error("the log did not become writable within {} s", WRITABLE_TIMEOUT.as_secs())]
     NotWritable,
 }
 

@@ -147,7 +147,7 @@ async fn to_problem(app: &App, subject: &str, error: PastError) -> Problem {
             Problem::retry_later(StatusCode::SERVICE_UNAVAILABLE, "history_fetching", detail, 10)
         }
         PastError::Busy => {
-            let detail = "too many queries of the past are running; try again";
+            let detail = "too many history queries are running; try again";
             Problem::retry_later(StatusCode::SERVICE_UNAVAILABLE, "busy", detail, 1)
         }
         PastError::History(error) => error.into(),

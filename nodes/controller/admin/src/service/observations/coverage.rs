@@ -232,13 +232,13 @@ fn gap_warning(cause: &str, gaps: &[&v1::FlowGap], queried: Queried) -> String {
         }
         GAP_CATCHING_UP => "this controller has not fetched all flows of the other controllers, so some may be missing".to_owned(),
         GAP_REFUSED => incomplete("the controller refused some records"),
-        GAP_UNSENT => incomplete("reporting ended, possibly before the last records were sent"),
+        GAP_UNSENT => incomplete("a node stopped reporting, and may not have sent its last records"),
         GAP_CLOCK => format!(
             "the clock of {names} was wrong between {since} and {until}, so the times of its \
              flows may be inexact"
         ),
         LOSS_CRASH => incomplete("the node stopped without saving its counters"),
-        LOSS_SPOOL_FULL => incomplete("the node could not keep its unsent records"),
+        LOSS_SPOOL_FULL => incomplete("the node dropped records before it could send them"),
         LOSS_LIMIT => incomplete("there were too many conversations to record"),
         _ => incomplete("there are too many conversations for one query; add a filter"),
     }

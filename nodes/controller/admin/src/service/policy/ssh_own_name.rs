@@ -35,9 +35,9 @@ fn source_warning(view: &View, source: &Node) -> Option<String> {
             ("its owner's user name is reserved, or is no valid account name", NAME_ACCOUNT)
         }
         Some(Err(UnusableName::Unconfirmed)) => (
-            "its owner may have chosen the user name at the identity provider",
-            "provision the user with the OIDC subject as the ID, or run `cvlanctl user link \
-             --subject`",
+            "its owner's user name is unconfirmed (users may be able to choose their own)",
+            "confirm the name with `cvlanctl user link --subject`, or provision the user with the \
+             OIDC subject as the ID",
         ),
         Some(Err(UnusableName::Mismatched)) => {
             ("its owner's user name differs from the name in the directory", NAME_ACCOUNT)

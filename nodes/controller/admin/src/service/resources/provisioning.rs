@@ -131,9 +131,9 @@ pub async fn delete_tokens(app: &App, actor: &Actor, own: TenantId) -> Result<()
 
 /// The usual remedy, to split the request, would disable the users of the other part.
 fn explain_size(problem: Problem) -> Problem {
-    let detail = "this sync changes too many existing users for one step; shorten the reason given for the \
-         audit log, or spread the group changes over several syncs. Never omit existing users, \
-         because they would be disabled";
+    let detail = "this sync's changes to existing users exceed the size limit of one write. \
+         Shorten the audit log reason, or spread the group changes over several syncs. List all \
+         users in every sync, because omitted users are disabled";
     if problem.code == "too_large" { Problem { detail: detail.into(), ..problem } } else { problem }
 }
 

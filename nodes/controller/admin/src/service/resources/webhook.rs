@@ -234,7 +234,10 @@ fn parse_url(text: &str) -> Result<Url, String> {
     let url = Url::parse(text).ok().filter(|url| matches!(url.scheme(), "https" | "http"));
     let url = url.ok_or("the URL must have the form https://HOST/PATH")?;
     if url.fragment().is_some() {
-        return Err("the URL must not contain #; types and tags are separate settings".to_owned());
+        return Err(
+            "the URL must not contain #; to filter events, set the webhook's types or tags"
+                .to_owned(),
+        );
     }
     Ok(url)
 }

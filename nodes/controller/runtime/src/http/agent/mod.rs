@@ -85,8 +85,9 @@ fn check_log_reverted(app: &Arc<App>, node: NodeId, have: Checkpoint) {
             tracing::error!(
                 %node,
                 "a machine has seen event {}, but the log ends at {head}, so the log may have \
-                 been reverted to an older copy. Machines would then miss new events up to the \
-                 higher number. Restore a backup to resync all machines (docs/backup.md)",
+                 been reverted to an older copy. If so, machines miss new events that reuse \
+                 numbers they have already seen. Restore a backup to resync all machines \
+                 (docs/backup.md)",
                 have.seq
             );
         }

@@ -153,8 +153,8 @@ async fn issue_server_certificate(
             let leaf = request_from_voter(app, &key, names).await?;
             if !server_read(&leaf).is_some_and(|read| is_valid_for(&read, &key, names, now_ms())) {
                 return Err(Problem::internal(
-                    "the certificate from a voter is not currently valid, or does not match \
-                     these listeners",
+                    "a voter issued a server certificate that is not currently valid, or does not \
+                     match this controller's names or key; compare the controllers' clocks",
                 ));
             }
             app.security

@@ -154,9 +154,9 @@ async fn connection(
         *last_warning = Some(Instant::now());
         tracing::warn!(
             %address,
-            "a connecting controller does not trust this one, because it belongs to another \
-             cluster or to this controller's former cluster. To find out which, run `cvlanctl \
-             cluster status` against the connecting controller"
+            "a remote controller rejected this controller's certificate, probably because the two \
+             belong to different clusters. Run `cvlanctl cluster status` against the remote \
+             controller, and look for a member that wrongly has this controller's address"
         );
     }
 }

@@ -32,7 +32,7 @@ pub enum TokenError {
     /// A newer key set may contain the key.
     #[error("none of the issuer's keys verifies the token's signature")]
     Signature,
-    #[error("the token's {0} claim is missing or has another value")]
+    #[error("the token's {0} claim is missing or has an unexpected value")]
     Claim(&'static str),
     #[error("the token expired {0} s ago; check the clocks")]
     Expired(u64),

@@ -108,8 +108,8 @@ pub async fn key(
     {
         return Err(Problem::unauthorized(
             "proof_invalid",
-            "the proof that this vrouter holds the gateway's key is missing or invalid; repeat \
-             the discover request, and compute the proof with the challenge key that it returns",
+            "this vrouter did not prove that it holds the gateway's private key, so the key was \
+             not registered; if this repeats with an unmodified vrouterd, report it as a bug",
         ));
     }
     let node = NodeId(uuid_sorted(now_ms()));

@@ -254,8 +254,8 @@ fn verify_key_proof(
     }
     Err(Problem::unauthorized(
         "proof_invalid",
-        "the proof that this machine holds its WireGuard key is missing or invalid; repeat the \
-         discover request, and compute the proof with the challenge key that it returns",
+        "this machine did not prove that it holds its WireGuard private key, so its registration \
+         was refused; try again. If this repeats with an unmodified agent, report it as a bug",
     ))
 }
 
