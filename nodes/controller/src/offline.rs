@@ -135,7 +135,7 @@ pub async fn log_verify(options: &Options, trusted: TrustedInputs) -> anyhow::Re
         if head.size + 1 < report.from.0 {
             bail!(
                 "{}: the note is for event {}, but the history in this directory starts at event \
-                 {} (history_gone) (hint: a running member can also prove compacted history: \
+                 {} (history_gone) (hint: verify this note against a running controller with \
                  `cvlanctl log verify --held`)",
                 path.display(),
                 head.size,

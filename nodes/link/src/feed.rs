@@ -64,7 +64,7 @@ pub enum FeedError {
         retry_after: Duration,
     },
     /// The change does not apply to its current state. It receives the full state immediately.
-    #[error("the data plane is running a different configuration")]
+    #[error("the data plane cannot apply an incremental update; sending it the full configuration")]
     OutOfStep,
     /// The local state cannot be read or written.
     #[error(transparent)]

@@ -76,8 +76,7 @@ pub async fn run_outgoing(
             out = outgoing.queue.take_bytes();
             if out.len() > ANNOUNCEMENTS_MAX {
                 return Err(io::Error::other(
-                    "the other controller reads too slowly, and missed announcements of the \
-                     relay's clients",
+                    "closed the relay connection to a controller that reads it too slowly",
                 ));
             }
         }

@@ -329,7 +329,7 @@ pub enum TunnelError {
     #[error("WireGuard: {0}")]
     WireGuard(String),
     /// A patch arrived before any configuration.
-    #[error("the tunnel is down; a patch requires a full configuration first")]
+    #[error("the tunnel is down; it cannot be updated until it has received a full configuration")]
     Down,
 }
 

@@ -197,7 +197,7 @@ impl<P: VRouterPlane> Gateways<P> {
             return Ok((port, shared_key::open(&self.common.box_key, cvlan, gateway)?));
         }
         if !gateway.active && !dir.join("wg.key").exists() {
-            return Err("waiting for the private key from the other vrouter".to_owned());
+            return Err("waiting for the private key from the gateway's active vrouter".to_owned());
         }
         Ok((port, key_load(&dir).map_err(|error| error.to_string())?))
     }

@@ -37,16 +37,16 @@ pub struct RawSettings {
     /// phones connect to
     #[arg(long, env = "CVLAN_ON_ACTIVE", value_name = "COMMAND")]
     pub on_active: Option<String>,
-    /// Command to run when a gateway becomes active on the other vrouter. Use it to release the floating IP address
+    /// Command to run when this vrouter becomes the standby for a gateway. Use it to release the floating IP address
     #[arg(long, env = "CVLAN_ON_STANDBY", value_name = "COMMAND")]
     pub on_standby: Option<String>,
     /// Upstream resolver for devices' DNS queries outside the CVLAN [default: from
     /// /etc/resolv.conf]
     #[arg(long, env = "CVLAN_DNS", value_name = "ADDRESS")]
     pub dns: Option<String>,
-    /// UDP endpoint at which this vrouter answers devices' DNS queries while the other vrouter is down, or `none`.
-    /// The first CVLAN uses this port, and each further one the next [default: --endpoint with its port plus 10000;
-    /// with --vpp, none]
+    /// UDP endpoint at which this vrouter answers devices' DNS queries while their gateway's first vrouter is down, or
+    /// `none`. The first CVLAN uses this port, and each further one the next [default: --endpoint with its port plus
+    /// 10000; with --vpp, none]
     #[arg(long, env = "CVLAN_BACKUP_DNS_ENDPOINT", value_name = "HOST:PORT")]
     pub backup_dns_endpoint: Option<String>,
     /// API socket of a VPP 24.10 to use as the data plane, such as /run/vpp/api.sock. Without it,

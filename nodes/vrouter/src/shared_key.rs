@@ -58,8 +58,8 @@ pub(crate) fn open(
         (PublicKey::from(&key) == public).then_some(key)
     };
     opened().ok_or_else(|| {
-        "cannot decrypt the private key from the other vrouter; remove this vrouter from the \
-         gateway with `cvlanctl gateway set`, then add it again"
+        "cannot decrypt the private key from the gateway's other vrouter; remove this vrouter \
+         from the gateway with `cvlanctl gateway set`, then add it again"
             .to_owned()
     })
 }

@@ -75,7 +75,8 @@ impl GatewayOptions {
         let Some(flag) = self.request().or(restores) else { return Ok(()) };
         ensure!(
             !joins,
-            "{flag} applies only to a controller without a join token (hint: add a gateway with `cvlanctl vrouter add`)"
+            "{flag} cannot be used when this controller joins an existing cluster (hint: add a \
+             gateway with `cvlanctl vrouter add`)"
         );
         ensure!(
             vrouter::is_installed(),

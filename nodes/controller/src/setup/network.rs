@@ -101,11 +101,12 @@ impl NetworkOptions {
     pub fn check(&self, joins: bool) -> anyhow::Result<()> {
         ensure!(
             !joins || self.tailnet.is_none(),
-            "--tailnet applies only to a controller without a join token"
+            "--tailnet cannot be used when this controller joins an existing cluster"
         );
         if let Some(flag) = self.request().filter(|_| joins) {
             bail!(
-                "{flag} applies only to a controller without a join token (hint: use it with `cvlanctl cvlan create`)"
+                "{flag} cannot be used when this controller joins an existing cluster (hint: use \
+                 it with `cvlanctl cvlan create`)"
             );
         }
         if let Some(ipv4) = self.ipv4.filter(|ipv4| self.apps && !range::suits_apps(*ipv4)) {

@@ -43,8 +43,8 @@ impl Sysctls {
                 match std::fs::write(&sysctl_path, ON) {
                     Ok(()) => _ = on.insert(sysctl_path),
                     Err(error) => tracing::warn!(
-                        "cannot enable {}: {error}; a local host that shares this machine's CVLAN \
-                         address may be unreachable, so set that sysctl to 1",
+                        "cannot enable {}: {error}; if a host on the LAN also uses this machine's \
+                         CVLAN address, that host may be unreachable. Set the sysctl to 1",
                         sysctl_path.display()
                     ),
                 }

@@ -39,9 +39,9 @@ fn source_warning(names: &Names<'_>, node: &Node, trusting: Option<&Node>) -> Op
              CVLAN and restart cvland on that machine"
         }
         SshSource::Shared if node.runs_agent() => {
-            "shares its identity until it is upgraded from 0.4: after you add an SSH rule, its \
-             containers can log in as the machine until the rule reaches its agent. Upgrade CVLAN \
-             and restart cvland on that machine"
+            "shares its identity until it is upgraded from 0.4: its containers can log in as the \
+             machine while a new SSH rule has not yet reached its agent. Upgrade CVLAN and \
+             restart cvland on that machine"
         }
         SshSource::Shared if node.reached == Reached::Directly => {
             "has no agent, so any host behind its NAT can log in by SSH as this node. If it \

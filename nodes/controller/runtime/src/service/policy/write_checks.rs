@@ -160,8 +160,8 @@ fn check_rollbacks(before: &Head<State>, after: &State, tenant: TenantId) -> Res
 
 fn after_rollback(rejection: Rejection) -> Rejection {
     let detail = format!(
-        "another change is awaiting confirmation, so confirm it first; if it were rolled \
-             back, {rejection}"
+        "this change depends on another that is awaiting confirmation, so confirm that change \
+         first; if it were rolled back, {rejection}"
     );
     // The test may belong to the earlier policy, not to the request.
     Rejection { detail, location: None, ..rejection }

@@ -167,9 +167,8 @@ async fn send_messages(app: Arc<App>, webhook: Arc<Webhook>) {
     if let Some(detail) = undecided {
         tracing::warn!(
             %detail,
-            "a webhook is paused, because the API key that set its URL may be deleted, and the \
-             controller cannot read the audit log to decide whether the webhook may continue; \
-             retrying"
+            "cannot read the audit log to check the API key that set a webhook's URL, so the \
+             webhook is paused; retrying"
         );
         return sleep(RESTART_DELAY).await;
     }

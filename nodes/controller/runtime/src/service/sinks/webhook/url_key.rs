@@ -127,7 +127,10 @@ async fn read_announcements(app: &App) -> Result<Vec<Announcement>, Problem> {
         let first = page.complete_from.0;
         let is_partial = first > 1 && app.retained_event(Seq(first - 1)).await?.is_some();
         if is_partial || found.len() > MEMBER_EVENTS_MAX {
-            return Err(Problem::internal("cannot read all upgrades from the audit view"));
+            return Err(Problem::internal(
+                "cannot check the webhook's API key, because the audit view is incomplete or has \
+                 too many events about cluster members",
+            ));
         }
 
         for seq in page.seqs {
