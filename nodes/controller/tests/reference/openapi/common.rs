@@ -59,7 +59,7 @@ const RESPONSE_HEADERS: [(&str, &str, Applies); 14] = [
     ("Idempotency-Replayed", "`true` if an earlier request with this `Idempotency-Key` made the change.", is_audited_write),
     ("Cvlan-Pending-Change", "The id of the change, if it has a rollback timer.", |route| route.accepts_rollback_timer),
     ("Cvlan-Confirm-By", "The time at which that change is rolled back.", |route| route.accepts_rollback_timer),
-    ("Cvlan-Notice", "The revocations that the write removed, and warnings: percent-encoded sentences, separated by commas.", |route| route.accepts_rollback_timer),
+    ("Cvlan-Notice", "The revocations that the write removed, and warnings: percent-encoded sentences, separated by commas.", |route| !route.reads() && route.access != Access::Public),
     ("Cvlan-Next-Seq", "The first event of the next page; absent on the last page.", |route| route.is::<EventList>()),
     ("Cvlan-Complete-From", "The oldest available event, if earlier history is missing.", |route| route.is::<EventList>() || route.is::<ChangeList>()),
     ("Cvlan-No-Majority", "Present if fewer than a majority of the voters signed the tree head.", |route| route.is::<LogExport>() || route.is::<BackupGet>() || route.is::<TreeHeadGet>()),
