@@ -25,7 +25,7 @@ pub(crate) fn policy_fact(tenant: TenantId, change: PolicyChanged) -> Fact {
 /// with it.
 pub(crate) fn rules_are_pending() -> Rejection {
     let detail = "another change to the access rules is awaiting confirmation; confirm it or roll it \
-         back, or give this change a rollback timer too";
+         back first. An edit with a rollback timer can join that change, but a revert cannot";
     Rejection::conflict(RULES_PENDING, detail)
 }
 

@@ -56,13 +56,21 @@ pub fn execute(
         };
         if let Some((index, rejection)) = failed.iter().find(is_fatal) {
             let subject = tasks.get(*index).map(Task::label).unwrap_or_default();
-            let detail = format!("{subject}: {rejection}");
+            let detail = with_subject(&subject, &rejection.detail);
             return Err(Rejection::new(rejection.kind, rejection.code, detail));
         }
         for (index, rejection) in failed.into_iter().rev() {
             let failed = tasks.remove(index);
             tasks.splice(index..index, failed.split_or_drop(&rejection, &mut notes));
         }
+    }
+}
+
+fn with_subject(subject: &str, detail: &str) -> String {
+    if detail.starts_with(&format!("{subject} ")) {
+        detail.to_owned()
+    } else {
+        format!("{subject}: {detail}")
     }
 }
 
@@ -105,7 +113,11 @@ fn resolve_all<'a>(
         for Conflict { field, what, is_done } in conflicts {
             let revision = state.revision(&(kind.resource().key)(tenant, &item.id));
             let last = revision.map(|seq| format!(" (last event: {seq})")).unwrap_or_default();
-            let subject = if field.is_empty() { "this resource" } else { &field };
+            let subject = if field.is_empty() {
+                "this resource".to_owned()
+            } else {
+                format!("the field `{field}`")
+            };
             if on_conflict == OnConflict::Reject {
                 let detail = format!(
                     "{}: {subject} {what} after the plan was made{last}; nothing was applied, so plan again",
@@ -253,5 +265,16 @@ fn move_contested_names<'t>(writer: &mut Writer, tasks: impl Iterator<Item = &'t
             // If this fails, the step that needs the name reports the conflict.
             let _ = writer.rename(step.kind, &step.item.id, format!("tmp-{}", step.item.id));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::with_subject;
+
+    #[test]
+    fn a_rejection_names_its_subject_once() {
+        assert_eq!(with_subject("group dba", "group dba is used"), "group dba is used");
+        assert_eq!(with_subject("group db", "group dba exists"), "group db: group dba exists");
     }
 }

@@ -149,8 +149,8 @@ fn judge(change: &ResourceChange, scope: RevertScope, deletes_cvlan: bool) -> In
             )
         }
         Some((_, Action::Delete)) if !prune => Inclusion::Keep(
-            "this resource is newer than the state that you revert to, so it stays unless \
-             you choose to delete newer resources (--prune)",
+            "this resource is newer than the state that you revert to, so it stays; \
+             a revert with --prune deletes newer resources",
         ),
         _ => Inclusion::Include,
     }

@@ -370,11 +370,11 @@ pub(super) fn describe(
             "this change enables a user that the identity provider has disabled",
         ),
         EntryKind::Disabled => (
-            "the node was disabled earlier, and this change does not enable it",
+            "another change disabled the node, so it stays disabled",
             "this change enables a node that was disabled",
         ),
         EntryKind::UserDisabled => (
-            "the user was disabled earlier, and this change does not enable the user",
+            "another change disabled the user, so the user stays disabled",
             "this change enables a user who was disabled",
         ),
         EntryKind::KeyReplaced => (

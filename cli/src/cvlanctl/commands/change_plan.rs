@@ -74,13 +74,15 @@ pub fn ask_to_keep_restrictions(plan: &v1::ChangePlan, may_ask: bool) -> Result<
     Ok(!ask_yes_no("undo them too")?)
 }
 
+fn lines_without_heading(notes: &[v1::ChangeNote]) -> Vec<String> {
+    let notes = notes.iter().filter(|note| HEADINGS.iter().all(|(code, _)| *code != note.code));
+    let mut texts: Vec<_> = notes.map(note_line).collect();
+    texts.dedup();
+    texts
+}
+
 fn print_notes(notes: &[v1::ChangeNote]) -> Result<(), Failure> {
-    lines(
-        notes
-            .iter()
-            .filter(|note| HEADINGS.iter().all(|(code, _)| *code != note.code))
-            .map(note_line),
-    )?;
+    lines(lines_without_heading(notes))?;
     for (code, heading) in HEADINGS {
         let listed: Vec<_> = notes.iter().filter(|note| note.code == code).map(note_line).collect();
         if !listed.is_empty() {
@@ -164,9 +166,15 @@ fn qualified_name(change: &v1::ResourceChange) -> String {
 
 pub fn note_line(note: &v1::ChangeNote) -> String {
     let v1::ChangeNote { kind, name, field, code, detail, .. } = note;
-    let is_in_detail = detail.split(' ').next() == Some(field.as_str());
+    let is_in_detail = detail.split(' ').next() == Some(field.as_str())
+        || detail.starts_with(&format!("the field `{field}`"));
     let field = if field.is_empty() || is_in_detail { String::new() } else { format!(", {field}") };
-    let subject = format!("{kind} {name}");
+    // A pending change blocks the whole policy, although each part has a note.
+    let is_whole_policy = code == "policy_on_trial" || (kind == "policy" && name == kind);
+    let subject = if is_whole_policy { "policy".to_owned() } else { format!("{kind} {name}") };
+    if field.is_empty() && detail.starts_with(&format!("{subject} ")) {
+        return sanitize(&format!("! {detail} ({code})"));
+    }
     sanitize(&format!("! {}{field}: {detail} ({code})", subject.trim_end()))
 }
 
@@ -206,5 +214,24 @@ mod tests {
     fn a_note_is_one_line_without_control_characters() {
         let note = v1::ChangeNote { name: "db\u{1b}[2J\n".into(), ..Default::default() };
         assert!(!note_line(&note).contains(char::is_control));
+    }
+
+    #[test]
+    fn notes_repeat_neither_their_subject_nor_each_other() {
+        let notes = json!([
+            {"kind": "policy", "name": "policy", "code": "policy_on_trial", "detail": "wait"},
+            {"kind": "rule", "name": "a", "code": "policy_on_trial", "detail": "wait"},
+            {"kind": "group", "name": "dba", "code": "x", "detail": "group dba is used"},
+            {"kind": "rule", "name": "a", "field": "to", "code": "x", "detail": "the field `to` stays"},
+        ]);
+        let notes: Vec<v1::ChangeNote> = serde_json::from_value(notes).unwrap();
+        assert_eq!(
+            lines_without_heading(&notes),
+            [
+                "! policy: wait (policy_on_trial)",
+                "! group dba is used (x)",
+                "! rule a: the field `to` stays (x)"
+            ]
+        );
     }
 }

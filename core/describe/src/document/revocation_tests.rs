@@ -136,7 +136,7 @@ fn a_note_has_the_line_to_add_and_shows_the_author_only_with_users() {
         assert_eq!(
             notes[0].detail,
             format!(
-                "the node was disabled earlier, and this change does not enable it; event {event}{author}; {hint}"
+                "another change disabled the node, so it stays disabled; event {event}{author}; {hint}"
             )
         );
     }

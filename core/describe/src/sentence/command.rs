@@ -231,6 +231,13 @@ fn is_disabling(change: &ResourceChange) -> bool {
 }
 
 fn field_clause(action: Action, field: &FieldChange) -> Parts {
+    // The members of these sets are event numbers.
+    if matches!(field.field.as_str(), "disabledBy" | "demotedBy") {
+        let added = (!field.after.is_empty()).then(|| parts!["revocation added"]);
+        let undone = (!field.before.is_empty())
+            .then(|| parts!["revocation of event ", values(&field.before, "", ","), " undone"]);
+        return join(added.into_iter().chain(undone), ", ");
+    }
     let side = |list: &[String]| match list {
         [] => parts!["(none)"],
         // Clients isolate text that a user wrote.

@@ -179,6 +179,11 @@ fn a_command_is_one_sentence() {
             json!([node("a"), rule]),
             "change 12 reverted: node a: tags +db; rule app: allow tcp/5432 → all",
         ),
+        (
+            vec![&reverted, &tagged],
+            json!([{"kind": "node", "name": "a", "action": "update", "fields": [{"field": "disabledBy", "before": ["12"], "isSet": true}]}]),
+            "change 12 reverted: node a: revocation of event 12 undone",
+        ),
         // The earlier state is unavailable.
         (vec![&ruled, &pending], json!([]), "access rules changed: app removed"),
         (vec![&tagged; 5], json!([]), "node 00000000 has no tags; 4 more events"),
