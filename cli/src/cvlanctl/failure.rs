@@ -137,23 +137,17 @@ impl Failure {
                  data; find the cause, then run `cvlanctl login` to accept its current state"
             }
             // The web UI shows the same details, so the flags are named here.
-            "login_failed" => {
-                "tenant users must log in with -t TENANT, and users of an identity provider with --sso"
-            }
+            "login_failed" => "use -t TENANT, or --sso for an identity provider",
             "role_place" => "use -t TENANT for a tenant, or --global for the whole cluster",
-            "policy_loses_access" => "--dry-run lists the access that would be lost, and --force accepts that loss",
-            "policy_on_trial" => {
-                "first run `cvlanctl policy confirm` or `cvlanctl policy rollback`; or add \
-                 --confirm-within 5m to make this edit part of the pending change"
+            "policy_loses_access" => {
+                "--dry-run lists the access that would be lost, and --force accepts that loss"
             }
-            "gateway_not_found" => "cvlanctl gateway set --cvlan CVLAN VROUTER",
+            "policy_on_trial" => "`cvlanctl policy confirm` or `cvlanctl policy rollback`",
             "gateway_exists" => "cvlanctl gateway set --cvlan CVLAN OLD NEW",
             "gateway_key_missing" => "`cvlanctl gateway list` shows when it is ready",
-            "node_is_gateway" => "cvlanctl gateway unset --cvlan CVLAN",
             "node_no_exit" => "cvlanctl route add 0.0.0.0/0 --via NODE",
             "inbound_invalid" => "omit --inbound",
             "masquerade_invalid" => "omit --masquerade",
-            "vrouter_draining" => "cvlanctl vrouter drain VROUTER --off",
             "webhook_invalid" => "`cvlanctl webhook create --help` has examples and message types",
             _ => failure.hint.as_str(),
         }
@@ -269,7 +263,7 @@ mod tests {
         check(
             r#"{"code":"login_failed","detail":"wrong"}"#,
             "wrong (login_failed)",
-            "tenant users must log in with -t TENANT",
+            "use -t TENANT",
         );
         let not_ours = "https://c returned 409 Conflict and does not appear to be a CVLAN controller (not_a_controller)";
         check("<html>", not_ours, "use the URL");

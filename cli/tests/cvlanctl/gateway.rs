@@ -52,7 +52,8 @@ fn a_phone_has_one_peer() {
         );
     }
     shell.run("node config gateway").fails(2, "its vrouter manages its key");
-    shell.run("node delete gateway --yes").fails(1, "hint: cvlanctl gateway unset");
+    let refused = shell.run("node delete gateway --yes").fails(1, "cvlanctl gateway unset");
+    assert!(!refused.err.contains("hint: "), "{}", refused.err);
     assert!(shell.run("gateway get").ok().out.contains("phone, tv"));
     assert!(shell.run("gateway list --no-headers").ok().out.starts_with("office"));
 

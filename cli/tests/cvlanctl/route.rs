@@ -26,6 +26,7 @@ fn subnet_routes_and_exit_nodes_are_managed() {
 
     shell.run("route add 192.168.1.9/24 --via nas").fails(1, "did you mean 192.168.1.0/24?");
     shell.run("route add 192.168.2.0/24 --via tv").fails(1, "plain WireGuard device");
+    shell.run("route add 192.168.2.0/24 --via gateway").fails(1, "cvlanctl gateway set");
     // An exit node: other machines do not use it automatically.
     let table = cells(&shell.run("route add 0.0.0.0/0 --via nas").ok().out);
     assert_eq!(table[1][..4], ["0.0.0.0/0", "office", "nas", "offline"]);

@@ -209,6 +209,17 @@ fn fault_detail(route: &Route) -> &str {
     route.fault.as_ref().map_or("", |fault| &fault.detail)
 }
 
+async fn find_router(client: &mut Client, t: &str, via: &str) -> Result<Parsed<Node>, Failure> {
+    let found = Node::find_exact(client, t, via).await;
+    found.map_err(|failure| match (via, failure.code.as_str()) {
+        ("gateway", "node_not_found") => failure.hint(
+            "this node exists once a CVLAN has a gateway; check `cvlanctl gateway list`, or create \
+             a gateway with `cvlanctl gateway set`",
+        ),
+        _ => failure,
+    })
+}
+
 impl RouteSelector {
     async fn find(self, client: &mut Client, t: &str) -> Result<Parsed<Route>, Failure> {
         let Some(via) = self.via else {
@@ -240,7 +251,7 @@ impl Verb {
         let t = &*client.select_tenant(global).await?;
         match self {
             Self::Add { prefix, via, how } => {
-                let machine = Node::find_exact(client, t, &via).await?;
+                let machine = find_router(client, t, &via).await?;
                 let request = how.create_request(prefix, grant_target(&machine, &via));
                 let route = client.call(RouteCreate { t }, &request).await?;
                 let detail = fault_detail(&route);
@@ -271,7 +282,7 @@ impl Verb {
                 let route = which.find(client, t).await?;
                 let mut request = how.update_request();
                 if let Some(via) = new_via {
-                    let machine = Node::find_exact(client, t, &via).await?;
+                    let machine = find_router(client, t, &via).await?;
                     request.via = Some(grant_target(&machine, &via));
                 }
                 update(client, global, t, &route.id, request).await

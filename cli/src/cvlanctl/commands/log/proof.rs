@@ -483,6 +483,10 @@ fn print(global: &Global, report: &ExportReport) -> Result<(), Failure> {
         1 => String::new(),
         from => format!("{from}: earlier events are not included"),
     };
+    // `log export` prints this report too, and has no --keys.
+    let unchecked = || {
+        "not checked: pass the voters' keys to `cvlanctl log verify FILE --keys KEYS`".to_owned()
+    };
     print_details(&[
         ("result", "ok: all included events match the root hash".to_owned()),
         ("log", format!("{}.{}", report.epoch, report.to)),
@@ -491,7 +495,7 @@ fn print(global: &Global, report: &ExportReport) -> Result<(), Failure> {
         ("events", format!("{} shown, {} hidden", report.events, report.hidden)),
         ("redacted", redacted),
         ("root", hex::encode(report.root)),
-        ("signed by", report.signers.as_ref().map_or_else(unknown_keys, |names| names.join(", "))),
+        ("signed by", report.signers.as_ref().map_or_else(unchecked, |names| names.join(", "))),
         (
             "compared",
             format!(

@@ -62,7 +62,8 @@ async fn find_deleted_user(cx: &CallContext, text: &str) -> Result<UserId, Probl
         (None, []) => Rejection::not_found(
             "user_not_found",
             format!(
-                "no flow or login names a deleted user {text:?}; check the name, or specify the user's id"
+                "no flow or login names a deleted user {text:?}, so there may be nothing to \
+                 erase; check the name, or specify the user's id"
             ),
         ),
         (_, ids) => Rejection::conflict(
