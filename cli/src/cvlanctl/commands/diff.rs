@@ -30,7 +30,10 @@ Examples:
   cvlanctl diff --from 1d --exit-code           status 3 if anything changed
 
 Lines start with + for a new resource, - for a deleted one and ~ for a changed one. A change that was undone in between is \
-not shown; `cvlanctl history` lists every change.")]
+not shown; `cvlanctl history` lists every change.
+
+A change can have several events, and its number is that of the first. To include the whole change, give --to its last \
+event: `lastSeq` in `cvlanctl history -o json`. `cvlanctl history --diff` shows each change as a whole.")]
 pub struct Diff {
     /// Only resources of this type
     #[arg(value_parser = Subject::settings_parser())]

@@ -250,8 +250,7 @@ pub fn print_preview(global: &Global, found: &v1::PolicyPreview) -> Result<(), F
         true => print_message("no node gains or loses access"),
         false => DIFFERENCE.list(global, table_rows(all))?,
     }
-    let v1::PolicyPreview { pairs_gaining: gain, pairs_losing: lose, .. } = found;
-    print_message(&format!("node pairs that gain access: {gain}; that lose access: {lose}"));
+    print_message(&totals(found));
     if let Some(v1::PolicySshPreview { pairs_gaining: gain, pairs_losing: lose, .. }) = &found.ssh {
         print_message(&format!(
             "node pairs that gain SSH logins: {gain}; that lose SSH logins: {lose}"
@@ -265,6 +264,20 @@ pub fn print_preview(global: &Global, found: &v1::PolicyPreview) -> Result<(), F
     }
     warn(strings(&found.warnings));
     Ok(())
+}
+
+fn totals(found: &v1::PolicyPreview) -> String {
+    let v1::PolicyPreview { pairs_gaining: gain, pairs_losing: lose, .. } = found;
+    let counts = format!("pairs that gain access: {gain}; that lose access: {lose}");
+    let differences = found.gains.iter().chain(&found.losses);
+    let mut ends = differences.flat_map(|it| it.from.iter().chain(&it.to));
+    if !ends.any(|end| end.external == Some(true)) {
+        return format!("node {counts}");
+    }
+    format!(
+        "{counts} (address ranges count like nodes only if the policy uses `subnet:`, `internet` \
+         or `routers: separate`, or if the routed ranges change)"
+    )
 }
 
 /// Returns an endpoint's display name. For a single address, the response has its router's name,
@@ -333,6 +346,14 @@ mod tests {
                 "verdict": verdict, "asked": asked, "open": open,
             });
             assert_eq!(format_verdict(&parse(&found).unwrap()), target);
+        }
+    }
+
+    #[test]
+    fn totals_with_address_ranges_are_not_called_node_pairs() {
+        for (external, start) in [(false, "node pairs that"), (true, "pairs that")] {
+            let preview = json!({"losses": [{"to": {"external": external}}]});
+            assert!(totals(&serde_json::from_value(preview).unwrap()).starts_with(start));
         }
     }
 }

@@ -128,7 +128,7 @@ fn check_max_lost(access: &v1::PolicyPreview, max_lost: u64) -> Result<(), Probl
         return Ok(());
     }
     let detail = format!(
-        "node pairs that would lose access: {pairs}, and the limit is {max_lost}. The largest losses: {}. {REMEDY}",
+        "source-destination pairs that would lose access: {pairs}, and the limit is {max_lost}. The largest losses: {}. {REMEDY}",
         list_largest(&access.losses, &ssh.losses)
     );
     Err(Problem::new(StatusCode::CONFLICT, "max_lost_exceeded", detail))
@@ -142,7 +142,7 @@ fn check_max_gained(access: &v1::PolicyPreview, max_gained: u64) -> Result<(), P
         return Ok(());
     }
     let detail = format!(
-        "node pairs that would gain access: {pairs}, and the limit is {max_gained}. The largest gains: {}. {REMEDY}",
+        "source-destination pairs that would gain access: {pairs}, and the limit is {max_gained}. The largest gains: {}. {REMEDY}",
         list_largest(&access.gains, &ssh.gains)
     );
     Err(Problem::new(StatusCode::CONFLICT, "max_gained_exceeded", detail))
