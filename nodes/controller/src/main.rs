@@ -4,6 +4,7 @@
 use anyhow::Context;
 use clap::builder::Resettable;
 use clap::{Arg, CommandFactory, FromArgMatches, Parser, Subcommand};
+use cvlan_controller::process::address_warnings::check_addresses;
 use cvlan_controller::process::config::{ConfigError, Settings};
 use cvlan_controller::process::reachability::{AdvertisedListener, missing_settings};
 use cvlan_controller::process::start::{Options, Running, StartError, StopReason, start_with};
@@ -376,10 +377,10 @@ fn with_hint(error: StartError) -> anyhow::Error {
     anyhow::anyhow!("{error} (hint: {})", error.hint())
 }
 
-/// Prints the settings on stdout, and warnings about the files that they reference on stderr.
+/// Prints the settings on stdout, and warnings about their addresses and files on stderr.
 fn check_config(options: &Options) -> anyhow::Result<ExitCode> {
     print!("{}", options.redacted.yaml());
-    let warnings = options.check_files()?;
+    let warnings = [check_addresses(options), options.check_files()?].concat();
     warnings.iter().for_each(|warning| eprintln!("cvlan-api: warning: {warning}"));
     Ok(ExitCode::SUCCESS)
 }
@@ -387,6 +388,9 @@ fn check_config(options: &Options) -> anyhow::Result<ExitCode> {
 async fn controller(options: Options) -> Result<ExitCode, StartError> {
     let mut terminate = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate())
         .map_err(|e| StartError::Setup(e.to_string()))?;
+    for warning in check_addresses(&options) {
+        tracing::warn!("{warning}");
+    }
     let has_proxy = options.trusted_proxies != TrustedProxies::default();
     let started = tokio::select! {
         started = start_with(options, |running| print_banner(running, has_proxy)) => started,

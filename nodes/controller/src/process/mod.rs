@@ -1,5 +1,6 @@
 //! The controller process: its settings, startup and shutdown.
 
+pub mod address_warnings;
 pub mod config;
 pub mod config_error;
 pub mod external_ca;
