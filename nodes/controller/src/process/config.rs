@@ -341,9 +341,11 @@ impl Settings {
         if text.trim().is_empty() {
             return Ok(Self::default());
         }
-        // Flatten the message to one line; it includes the position.
-        serde_saphyr::from_str(text)
-            .map_err(|e| ConfigError::Yaml { file, detail: one_line(&e.to_string()) })
+        // The snippet quotes neighbouring lines, which may hold secrets.
+        serde_saphyr::from_str(text).map_err(|e| ConfigError::Yaml {
+            file,
+            detail: yaml_detail(&e.without_snippet().to_string()),
+        })
     }
 
     /// Returns the default settings.
@@ -722,9 +724,14 @@ pub fn parse_urls(flag: &'static str, urls: Vec<String>) -> Result<Vec<String>, 
     urls.into_iter().map(read).collect()
 }
 
-/// Collapses a message to one line.
-pub fn one_line(text: &str) -> String {
-    text.split_whitespace().collect::<Vec<_>>().join(" ")
+/// Returns the YAML parser's message on one line, without Rust's types and the hidden setting.
+fn yaml_detail(text: &str) -> String {
+    let number = "expected a whole number without a unit (see cvlan-api --help)";
+    let line = text.split_whitespace().collect::<Vec<_>>().join(" ");
+    line.replace(", play-level", "")
+        .replace("invalid u64", number)
+        .replace("invalid u32", number)
+        .replace("a nonzero u64", "at least 1")
 }
 
 #[cfg(test)]
@@ -885,7 +892,8 @@ mod tests {
             .err()
         };
         for (error, what) in [
-            (file("data_dir: x").err(), "data_dir"),
+            (file("join-token: s3cret\ndata_dir: x").err(), "data_dir"),
+            (file("backup-every: 24h").err(), "a whole number"),
             (file("listen: nowhere").err(), "cvlan.yaml"),
             (file("- a").err(), "cvlan.yaml"),
             (Settings::read_file("/none/such".as_ref()).err(), "/none/such"),
@@ -980,6 +988,7 @@ mod tests {
                 text.contains(what) && !text.contains('\n') && !text.contains("s3cret"),
                 "{what}: {text}"
             );
+            assert!(!text.contains("play-level"), "{text}");
         }
     }
 }
