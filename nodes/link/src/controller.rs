@@ -411,9 +411,7 @@ async fn parse_response<A: DeserializeOwned>(
         .map_err(|_| ControllerError::Timeout)?
         .map_err(|error| ControllerError::from_request_error(url, error))?;
     if status.is_success() {
-        return serde_json::from_slice(&body).map_err(|error| {
-            ControllerError::InvalidResponse(format!("{status}, but the body is invalid: {error}"))
-        });
+        return serde_json::from_slice(&body).map_err(|error| invalid_body(status, &body, &error));
     }
     let problem: Problem = serde_json::from_slice(&body).unwrap_or_default();
     let or = |text: String, other: &str| {
@@ -424,6 +422,16 @@ async fn parse_response<A: DeserializeOwned>(
         status: status.as_u16(),
         code: or(problem.code, "unexplained"),
         detail: or(problem.detail, &or(problem.title, reason)),
+    })
+}
+
+fn invalid_body(status: StatusCode, body: &[u8], error: &serde_json::Error) -> ControllerError {
+    ControllerError::InvalidResponse(if body.starts_with(b"<") {
+        "the controller's URL returned a web page; its --advertise-node must lead to the port of \
+         --node-listen, not to the web UI"
+            .to_owned()
+    } else {
+        format!("{status}, but the body is invalid: {error}")
     })
 }
 
@@ -486,5 +494,14 @@ mod tests {
         check(500, false);
         check(503, false);
         assert!(!ControllerError::Timeout.is_final());
+    }
+
+    #[test]
+    fn a_web_page_is_reported_as_the_wrong_port() {
+        for (body, expected) in [("<!doctype html>", "--node-listen"), ("x", "body is invalid")] {
+            let error = serde_json::from_str::<bool>(body).unwrap_err();
+            let text = invalid_body(StatusCode::OK, body.as_bytes(), &error).to_string();
+            assert!(text.contains(expected), "{text}");
+        }
     }
 }
