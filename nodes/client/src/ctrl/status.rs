@@ -488,6 +488,13 @@ fn is_forbidden(error: &LocalError) -> bool {
     matches!(error, LocalError::Unreachable { source, .. } if source.kind() == ErrorKind::PermissionDenied)
 }
 
+/// Ignores a configured socket in another directory, because it may belong to another agent.
+fn cvland_socket_beside(ctrl_socket: &Path, configured: Option<PathBuf>) -> PathBuf {
+    configured
+        .filter(|socket| socket.parent() == ctrl_socket.parent())
+        .unwrap_or_else(|| ctrl_socket.with_file_name(CVLAND_SOCKET))
+}
+
 /// Locates a machine's control daemon.
 #[derive(Clone, Debug)]
 pub struct DaemonLocation {
@@ -522,7 +529,9 @@ impl DaemonLocation {
 
     /// Returns the data daemon's socket, which is in the same directory.
     pub fn cvland_socket(&self) -> Result<PathBuf, StoreError> {
-        Ok(self.ctrl_socket()?.with_file_name(CVLAND_SOCKET))
+        let configured =
+            std::env::var_os("CVLAN_CVLAND_SOCKET").and_then(|path| std::path::absolute(path).ok());
+        Ok(cvland_socket_beside(&self.ctrl_socket()?, configured))
     }
 
     /// Sends a request. Returns `None` if the daemon does not respond, and an error if it rejects
@@ -880,6 +889,19 @@ mod tests {
                 expected,
                 "{status:?}"
             );
+        }
+    }
+
+    #[test]
+    fn a_configured_socket_applies_only_beside_the_control_socket() {
+        for (configured, expected) in [
+            (None, "/a/cvland.sock"),
+            (Some("/a/d.sock"), "/a/d.sock"),
+            (Some("/b/d.sock"), "/a/cvland.sock"),
+        ] {
+            let socket =
+                cvland_socket_beside(Path::new("/a/ctrl.sock"), configured.map(PathBuf::from));
+            assert_eq!(socket, Path::new(expected));
         }
     }
 }
