@@ -2,7 +2,7 @@
 
 use super::preferences::CHANGE_TIMEOUT;
 use super::{CtrlRequest, RESPONSE_TIMEOUT, operator, public_status};
-use anyhow::{anyhow, bail};
+use anyhow::anyhow;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use cvlan_base::fault::{ROUTE_REFUSED, Severity, severity_of};
@@ -52,6 +52,14 @@ pub(crate) struct NotPermitted;
 
 fn is_denied(error: &StoreError) -> bool {
     matches!(error, StoreError::Io { source, .. } if source.kind() == ErrorKind::PermissionDenied)
+}
+
+fn with_sudo_hint(error: StoreError) -> anyhow::Error {
+    if is_denied(&error) {
+        anyhow!("{error}; specify the daemon with --ctrl-socket, or run the command with sudo")
+    } else {
+        error.into()
+    }
 }
 
 /// The complete status of a machine.
@@ -540,7 +548,7 @@ impl DaemonLocation {
         &self,
         question: CtrlRequest,
     ) -> anyhow::Result<Option<T>> {
-        let socket = self.ctrl_socket()?;
+        let socket = self.ctrl_socket().map_err(with_sudo_hint)?;
         let request = async {
             match query(&socket, &question).await {
                 Err(denied) if is_forbidden(&denied) => {
@@ -579,9 +587,7 @@ impl DaemonLocation {
         let store = match Store::open_read_only(&self.state_dir) {
             Err(error) if is_denied(&error) => match self.ctrl_socket() {
                 Ok(socket) => return public_status::read(&socket).await,
-                Err(_) => bail!(
-                    "{error}; specify the daemon with --ctrl-socket, or run the command with sudo"
-                ),
+                Err(_) => return Err(with_sudo_hint(error)),
             },
             Ok(None) if result.as_ref().is_err_and(|error| error.is::<NotPermitted>()) => {
                 return public_status::read(&self.ctrl_socket()?).await;
@@ -902,6 +908,15 @@ mod tests {
             let socket =
                 cvland_socket_beside(Path::new("/a/ctrl.sock"), configured.map(PathBuf::from));
             assert_eq!(socket, Path::new(expected));
+        }
+    }
+
+    #[test]
+    fn only_a_denied_store_suggests_sudo() {
+        for (kind, expected) in [(ErrorKind::PermissionDenied, true), (ErrorKind::NotFound, false)]
+        {
+            let error = StoreError::Io { path: "state.db".to_owned(), source: kind.into() };
+            assert_eq!(with_sudo_hint(error).to_string().contains("sudo"), expected);
         }
     }
 }
