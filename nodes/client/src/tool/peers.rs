@@ -37,6 +37,11 @@ pub(crate) fn find<'a>(status: &'a Status, name: &str) -> anyhow::Result<&'a Pee
         "this machine has no peers, because its status is {}; `cvlancli status` shows the remedy",
         status.status
     );
+    anyhow::ensure!(
+        !status.name.is_empty() || !status.peers.is_empty(),
+        "this machine has no peers, because it is disabled, deleted, or not yet in a CVLAN; see \
+         `cvlancli status`"
+    );
     let short = name.strip_suffix(&format!(".{}.internal", status.cvlan)).unwrap_or(name);
     let address = name.parse::<IpAddr>().map(|address| address.to_string()).unwrap_or_default();
     let is_match = |peer: &&PeerStatus| {
@@ -109,5 +114,7 @@ mod tests {
         for name in ["d", "", "db.other.internal", "10.20.0.4"] {
             assert!(find(&status, name).is_err(), "{name:?}");
         }
+        let error = find(&Status::default(), "db").unwrap_err().to_string();
+        assert!(error.contains("disabled"), "{error}");
     }
 }
