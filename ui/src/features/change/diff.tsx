@@ -116,11 +116,15 @@ export function Notes({ title, notes }: { title: string; notes: readonly ChangeN
         {notes.slice(0, NOTES_MAX).map((note) => (
           <li key={`${note.kind} ${note.id} ${note.field} ${note.detail}`} className="py-0.5 wrap-anywhere">
             <bdi className="font-medium">{resourceTitle({ kind: note.kind, name: note.name ?? "" })}</bdi>
-            {note.field && !note.detail.startsWith(`${note.field} `) && `, ${fieldWord(note.field)}`}: {note.detail}
+            {note.field && !startsWithField(note.detail, note.field) && `, ${fieldWord(note.field)}`}: {note.detail}
           </li>
         ))}
       </ul>
       {notes.length > NOTES_MAX && <p>And {count(notes.length - NOTES_MAX)} more.</p>}
     </section>
   );
+}
+
+function startsWithField(detail: string, field: string): boolean {
+  return detail.startsWith(`${field} `) || detail.startsWith(`the field \`${field}\``);
 }

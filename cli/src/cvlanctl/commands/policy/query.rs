@@ -271,13 +271,8 @@ fn totals(found: &v1::PolicyPreview) -> String {
     let counts = format!("pairs that gain access: {gain}; that lose access: {lose}");
     let differences = found.gains.iter().chain(&found.losses);
     let mut ends = differences.flat_map(|it| it.from.iter().chain(&it.to));
-    if !ends.any(|end| end.external == Some(true)) {
-        return format!("node {counts}");
-    }
-    format!(
-        "{counts} (address ranges count like nodes only if the policy uses `subnet:`, `internet` \
-         or `routers: separate`, or if the routed ranges change)"
-    )
+    let has_ranges = ends.any(|end| end.external == Some(true));
+    format!("{} {counts}", if has_ranges { "source-destination" } else { "node" })
 }
 
 /// Returns an endpoint's display name. For a single address, the response has its router's name,
@@ -351,7 +346,7 @@ mod tests {
 
     #[test]
     fn totals_with_address_ranges_are_not_called_node_pairs() {
-        for (external, start) in [(false, "node pairs that"), (true, "pairs that")] {
+        for (external, start) in [(false, "node pairs that"), (true, "source-destination pairs")] {
             let preview = json!({"losses": [{"to": {"external": external}}]});
             assert!(totals(&serde_json::from_value(preview).unwrap()).starts_with(start));
         }
