@@ -120,6 +120,12 @@ fn wire(net: &Netns, netns: &Netns, address: &str) {
     ip(&format!("-n {} link set wan up", netns.0));
 }
 
+/// Without a default route, `tailscaled` closes its connections at every change of an interface, also of its own device.
+/// That fails a command which calls the controller soon after `tailscale up`.
+fn add_default_route(netns: &Netns) {
+    ip(&format!("-n {} route add default via 192.0.2.1", netns.0));
+}
+
 struct Controller<'a> {
     net: &'a Netns,
     dir: &'a Path,

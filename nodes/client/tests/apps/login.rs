@@ -1,7 +1,7 @@
 //! Registration with a real client: tokens, logins, approval, expiry, logout and revocations.
 
 use crate::join::{API_ORIGIN, PASSWORD, Provider, Session, curl, net_with_curl};
-use crate::{Controller, Running, wire};
+use crate::{Controller, Running, add_default_route, wire};
 use cvlan_testkit::{Netns, Tailscale, TailscaleRelease, until_blocking};
 use serde_json::{Value, json};
 use std::io::{BufRead, BufReader};
@@ -13,6 +13,7 @@ fn with_client(name: &str, test: impl FnOnce(Controller<'_>, &str, Tailscale<'_>
     let Some((net, release)) = net_with_curl().zip(TailscaleRelease::newest()) else { return };
     let host = Netns::new(name).unwrap();
     wire(&net, &host, "192.0.2.50/24");
+    add_default_route(&host);
     let dir = tempfile::tempdir().unwrap();
 
     let (controller, token) = Controller::with_apps(&net, dir.path());

@@ -6,7 +6,7 @@ mod authority;
 
 use crate::apps::failover::start_cluster;
 use crate::namespaces::Netns;
-use crate::{Controller, Machine, Running, filter, net, program, wire};
+use crate::{Controller, Machine, Running, add_default_route, filter, net, program, wire};
 use authority::{Authority, DIRECTORY, RESOLVER};
 use cvlan_testkit::{Tailscale, TailscaleRelease, until_blocking};
 use std::fs;
@@ -273,6 +273,7 @@ fn the_stock_client_obtains_certificates_and_serves_https_in_soak() {
     let trusted = [dir.path().join("data/ca.pem"), authority.file("server.pem")]
         .map(|it| fs::read(it).unwrap());
     fs::write(dir.path().join("trusted.pem"), trusted.concat()).unwrap();
+    add_default_route(&hosts[0]);
     let mut nas = Tailscale::start(&release, &hosts[0], &dir.path().join("trusted.pem"));
     fs::write(nas.file("etc/resolv.conf"), format!("nameserver {RESOLVER}\n")).unwrap();
     nas.restart_with(&[("TS_DEBUG_ACME_DIRECTORY_URL", DIRECTORY)]);
