@@ -112,9 +112,7 @@ pub(super) async fn paused_with(
 }
 
 fn author_pause(webhook: &Webhook, state: &State) -> Option<String> {
-    webhook
-        .lost_author(state)
-        .map(|cause| format!("{cause}; set the URL again, or delete the webhook"))
+    webhook.lost_author(state).map(|cause| format!("{cause}; set the URL again, or delete it"))
 }
 
 fn find<'c>(cx: &'c CallContext, name: &str) -> Result<&'c Webhook, Problem> {
