@@ -32,6 +32,27 @@ step("a network has a router and a device", async () => {
   await logIn(page, controller.user, controller.password);
 });
 
+step("a link that is opened while the start page loads is not redirected", async () => {
+  const hash = `#/${slug}/prod/phone`;
+  // Unlike a link, pushState fires no event. So the tenants arrive between the change of the URL and `hashchange`.
+  const navigateFirst = async (request) => {
+    await page.getByRole("banner").waitFor();
+    await page.evaluate((href) => history.pushState(null, "", href), hash);
+    await request.continue();
+  };
+  const tenants = /\/tenants(\?|$)/;
+  await page.goto("about:blank");
+  await page.route(tenants, navigateFirst, { times: 1 });
+  const loaded = page.waitForResponse(tenants);
+  await page.goto(controller.url);
+  await (await loaded).finished();
+  await page.evaluate(() => new Promise((done) => requestIdleCallback(done)));
+
+  await page.evaluate(() => dispatchEvent(new HashChangeEvent("hashchange")));
+  assert.equal(await page.evaluate(() => location.hash), hash);
+  await check().waitFor();
+});
+
 step("a failed check leads to the route, whose edit keeps a concurrent change", async () => {
   const { id } = await api("POST", `${path}/routes`, { prefix: "192.168.7.0/24", via: "nas" });
   await open("prod/phone?from=192.168.7.9");
@@ -79,7 +100,7 @@ step("approvers are added, edited and deleted", async () => {
   await press("New approvers");
   await form.getByLabel("Approvers", { exact: true }).fill("tag:router");
   await form.getByLabel("Prefix").fill("0.0.0.0/0");
-  await form.getByText(/^write exit-node/).waitFor();
+  await form.getByText(/^autoApprovers does not accept a \/0 prefix; write exit-node/).waitFor();
   await form.getByLabel("Prefix").fill("exit-node");
   assert.deepEqual(await save("Add approvers"), [{ name: "exit-node", approvers: ["tag:router"] }]);
 

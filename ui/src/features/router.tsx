@@ -5,7 +5,7 @@ import { isPast } from "../api/past";
 import type { Cvlan, Tenant, User } from "../api/types";
 import { Empty, Skeleton } from "../kit/panel";
 import { ProblemBox } from "../kit/problem";
-import { ROUTE_ANY, ROUTE_NETWORKS, type Route, routeGo, routeHref } from "../lib/route";
+import { ROUTE_ANY, ROUTE_NETWORKS, type Route, routeHref, useRedirect } from "../lib/route";
 import { useCvlans } from "./cvlan/model";
 import { NetworkView } from "./network/view";
 import { NodeById, NodeView } from "./node/view";
@@ -40,9 +40,7 @@ export function Router({ user, route }: RouterProps) {
   useEffect(() => {
     document.title = title;
   }, [title]);
-  useEffect(() => {
-    if (redirect) routeGo(redirect, true);
-  }, [redirect]);
+  useRedirect(route, redirect);
   if (redirect) return <Skeleton />;
   const page = pageAt(route.tenant);
   if (page && page.scope !== "tenant") return <page.View {...{ user, route }} />;
@@ -59,7 +57,7 @@ function TenantRouter({ user, tenant, route }: RouterProps & { tenant: Tenant })
   const cvlans = useCvlans(tenant.id);
   const page = route.cvlan ? pageAt(route.cvlan) : PAGES.machines;
   if (page && page.scope !== "cluster") return <page.View {...{ user, tenant, route }} />;
-  if (route.cvlan === ROUTE_ANY) return <NodeById tenant={tenant} id={route.node} />;
+  if (route.cvlan === ROUTE_ANY) return <NodeById tenant={tenant} route={route} />;
   if (cvlans.isPending) return <Skeleton />;
   if (!cvlans.data) return <Failed error={cvlans.error} onRetry={() => void cvlans.refetch()} />;
   const cvlan = cvlans.data.items.find(({ name }) => name === route.cvlan);

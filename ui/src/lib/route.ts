@@ -3,7 +3,7 @@
  * #/~cluster, #/TENANT/~access. List parameters follow a question mark. The parameter `at` selects a past moment,
  * and every link keeps it.
  */
-import { useSyncExternalStore } from "react";
+import { useEffect, useSyncExternalStore } from "react";
 
 export interface Route {
   tenant: string;
@@ -115,3 +115,10 @@ function subscribe(listener: () => void): () => void {
 }
 
 export const useRoute = () => useSyncExternalStore(subscribe, snapshot);
+
+/** Replaces the route `from` with `href`, unless the user has left it: the URL changes before `hashchange` fires. */
+export function useRedirect(from: Route, href: string | undefined): void {
+  useEffect(() => {
+    if (href && from === snapshot()) routeGo(href, true);
+  }, [from, href]);
+}

@@ -1,10 +1,9 @@
-import { useEffect } from "react";
 import { isPast } from "../../api/past";
 import type { Cvlan, Tenant, User } from "../../api/types";
 import { PageBody, PageHead, Skeleton } from "../../kit/panel";
 import { ProblemBox } from "../../kit/problem";
 import { useShortcut } from "../../lib/hooks";
-import { routeGo, routeHref } from "../../lib/route";
+import { type Route, routeGo, routeHref, useRedirect } from "../../lib/route";
 import { NodeAccess } from "../access/reach";
 import { NodeChain } from "../chain/view";
 import { hasFlowLogs, useCvlans } from "../cvlan/model";
@@ -102,14 +101,12 @@ function NodeGone({ parent, name, error }: GoneProps) {
 }
 
 /** Redirects a link by node id to the node's page. */
-export function NodeById({ tenant, id }: { tenant: Tenant; id: string }) {
-  const node = useNode(tenant.id, id);
+export function NodeById({ tenant, route }: { tenant: Tenant; route: Route }) {
+  const node = useNode(tenant.id, route.node);
   const cvlans = useCvlans(tenant.id);
   const cvlan = cvlans.data?.items.find((each) => each.id === node.data?.cvlanId);
   const href = cvlan && node.data && routeHref(tenant.slug, cvlan.name, node.data.name);
-  useEffect(() => {
-    if (href) routeGo(href, true);
-  }, [href]);
+  useRedirect(route, href);
   const error = node.error ?? cvlans.error;
   if (!error) return <Skeleton />;
   return (
