@@ -37,9 +37,9 @@ impl<T: Tunnel> Daemon<T> {
 
     pub(super) fn save_warning(&self) -> Option<Warning> {
         let detail = format!(
-            "cvland cannot save its state ({}), so the next boot may lack the latest settings, \
-             and may not keep the CVLAN's traffic off the local network; it retries until the \
-             disk is writable",
+            "cvland cannot save its state ({}); make the disk writable, and cvland saves it again. \
+             A reboot before then may lose the latest settings, and may send packets for the \
+             CVLAN unencrypted to the local network",
             self.save_error.as_ref()?
         );
         Some(Warning { code: "state_unsaved".to_owned(), detail, ..Warning::default() })

@@ -227,7 +227,7 @@ Examples:
     Approve(approve::Approve),
     /// Extend the key expiry of a user's node; the user does not have to log in
     #[command(
-        after_help = "The key is then valid for as long as after a login: 30 days, or the --lifetime of the user's identity provider."
+        after_help = "The key then expires in 30 days. If the user has an identity provider, that provider's key lifetime applies instead."
     )]
     Renew(Target),
     /// Rename a node

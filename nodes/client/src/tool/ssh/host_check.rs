@@ -60,8 +60,8 @@ pub(super) async fn check_limits(addresses: &[IpAddr]) -> Result<Vec<IpAddr>> {
     settings.check_pam()?;
     if let Err(error) = last_valid_config::save().await {
         tracing::warn!(
-            "cannot save a fallback copy of sshd's configuration: {error:#}. If sshd_config \
-             becomes invalid, peers that use SSH by identity may briefly be unable to log in; \
+            "cannot save a fallback copy of sshd's configuration: {error:#}. Without the copy, \
+             a mistake in sshd_config can briefly block SSH logins through the CVLAN, so \
              check each edit with `sshd -t`"
         );
     }

@@ -23,8 +23,8 @@ use url::Url;
 
 const URL_BYTES_MAX: usize = 2048;
 const SECRET_BYTES_MAX: usize = 1024;
-const GONE_PAUSE: &str = "its receiver returned 410 Gone; set the URL again, or run `cvlanctl webhook test` once the \
-     receiver is back";
+const GONE_PAUSE: &str =
+    "its receiver returned 410 Gone; set the URL again, or test it once the receiver is back";
 
 pub async fn list(Call { cx, .. }: Call<op::WebhookList>) -> Reply<v1::WebhookList> {
     let mut webhooks = Vec::from_iter(cx.head.state.webhooks_of(cx.tenant_id()).map(|it| &**it));
