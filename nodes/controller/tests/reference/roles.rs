@@ -10,8 +10,8 @@ const INTRODUCTION: &str = "\
 What may each role do? Each user and API key has one role. A global role applies to all tenants. Every user of a tenant can add machines of their own.
 
 The table lists a tenant's roles from lowest to highest. If an identity provider maps a user to several roles, the highest applies.
-A change to a lower role is a demotion. `member` and `helpdesk` each have a permission that the other lacks.
-An administrator's change between those two is therefore a demotion in either direction.
+Giving a user a lower role is a [revocation](revocations.md). `member` and `helpdesk` each have a permission that the other lacks.
+If you move a user from either of these roles to the other, that is therefore a revocation too.
 ";
 
 const PERMISSIONS: &str = "\
