@@ -141,7 +141,7 @@ picture: build ui/node_modules/.stamp ## regenerate the pictures of the web UI i
 sqlx: cc ## regenerate projections/.sqlx after a change of a PostgreSQL query or of its table
 	@CARGO=$(CARGO) deploy/sqlx.sh
 
-released: ui/node_modules/.stamp ## update the baseline of `buf breaking`; needs an entry in docs/reference/formats.md
+released: ui/node_modules/.stamp ## update the baseline of `buf breaking`; needs an entry in proto/FORMATS.md
 	@ui/node_modules/.bin/buf build -o proto/released.binpb
 
 ui: ## build the web UI into ui/dist if its sources have changed; it is committed, so that Cargo needs no npm

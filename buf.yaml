@@ -1,5 +1,5 @@
 # What proto/ is held to. From here: ui/node_modules/.bin/buf lint · … breaking --against proto/released.binpb
-# A deliberate change is released by `ui/node_modules/.bin/buf build -o proto/released.binpb`, with its row in docs/reference/formats.md.
+# A deliberate change is released by `ui/node_modules/.bin/buf build -o proto/released.binpb`, with its row in proto/FORMATS.md.
 version: v2
 modules:
   - path: proto
