@@ -1,5 +1,5 @@
 //! Golden bytes and JSON of every event kind, as first written. A change to a line needs an entry
-//! in docs/reference/formats.md; a new kind gets a new line.
+//! in proto/FORMATS.md; a new kind gets a new line.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
 
 use cvlan_proto::v1::{Event, LogStats};
