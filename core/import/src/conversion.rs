@@ -47,7 +47,10 @@ pub fn convert_for_tenant(
         if users.is_none() {
             converted.notes.insert((
                 0,
-                format!("the new group {name} is empty; add the members for {description}"),
+                format!(
+                    "the new group {name} is empty, and stands for {description}; after the import, \
+                     add its members with `cvlanctl group add {name}`"
+                ),
             ));
         }
         let description = Some(converted.group_description(name));

@@ -66,8 +66,10 @@ impl Permission {
             Self::DnsRedirect => "change DNS names outside a CVLAN's zone",
             Self::Provision => "provision users",
             Self::FlowsRead => "view recorded traffic",
-            Self::NodesSupport => "approve or update machines",
-            Self::UsersSupport => "update users or renew their machines",
+            Self::NodesSupport => "approve, disable or edit machines",
+            Self::UsersSupport => {
+                "disable users, reset their credentials or extend their machines' keys"
+            }
         }
     }
 }

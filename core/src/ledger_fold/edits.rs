@@ -61,14 +61,13 @@ impl Observer<'_> {
             Source::Rollback => {}
             Source::Command | Source::Revert | Source::Directory | Source::Login => {
                 let earlier = self.ledger.edit(&key).map(|it| &it.values);
-                if appended.is_empty() || earlier.is_some_and(Vec::is_empty) {
-                    return self.record(key);
-                }
+                let is_replaced = appended.is_empty() || earlier.is_some_and(Vec::is_empty);
                 appended.extend(earlier.into_iter().flatten().cloned());
-                if appended.len() > APPENDED_MAX {
+                if is_replaced || appended.len() > APPENDED_MAX {
                     appended.clear();
                 }
-                self.insert(Entry { values: appended, ..self.entry(key) });
+                let former = self.inherited_versions(&key);
+                self.insert(Entry { values: appended, former, ..self.entry(key) });
             }
         }
     }
@@ -340,9 +339,10 @@ impl Observer<'_> {
         let live = ended.into_iter().filter(|it| it.is_live(now_ms));
         self.edit_parts(
             "rule",
-            live.map(rule_lists).collect(),
+            live.clone().map(rule_lists).collect(),
             added.into_iter().map(rule_lists).collect(),
         );
+        live.for_each(|rule| self.store_former_rule(rule));
 
         if change.ssh.is_some() {
             let old = before.unexpired_ssh(now_ms).map(ssh_rule_lists).collect();
@@ -351,6 +351,7 @@ impl Observer<'_> {
                 old,
                 after.unexpired_ssh(now_ms).map(ssh_rule_lists).collect(),
             );
+            before.unexpired_ssh(now_ms).for_each(|rule| self.store_former_ssh_rule(rule));
         }
         if change.services.is_some() {
             self.edit_parts(
@@ -358,10 +359,12 @@ impl Observer<'_> {
                 lists("ports", &before.services),
                 lists("ports", &after.services),
             );
+            self.store_former_definitions("service", &before.services);
         }
         if change.subnets.is_some() {
             let field = "prefixes";
             self.edit_parts("subnet", lists(field, &before.subnets), lists(field, &after.subnets));
+            self.store_former_definitions("subnet", &before.subnets);
         }
         if change.tag_owners.is_some() {
             let old = lists("owners", &before.tag_owners);

@@ -5,6 +5,7 @@
 
 mod dns;
 mod edits;
+mod former_versions;
 mod helpdesk;
 mod level_9;
 mod nodes;

@@ -7,24 +7,24 @@
 //!  current ─► restricting memberships ─► other edits, newest first, read from history ─► creations, other memberships
 //! ```
 //! Creations come last, because a rule that does not exist would hide what a command has removed from it.
+//! `widening.rs` undoes the edits that history has lost.
 
 use crate::id::{Seq, TenantId};
 use crate::machine::Context;
 use crate::meta::Meta;
-use crate::net::address::overlap;
 use crate::policy::rule::{DEFAULT_RULE, Effect, Policy, Rule};
 use crate::policy::selector::Term;
 use crate::rejection::Rejection;
+use crate::settings::concerned_edits::{Edit, Treatment, concerned_edits};
 use crate::settings::edit_target::{EditTarget, rule_named};
 use crate::settings::execute::execute;
-use crate::settings::grants::{Outlook, Part};
 use crate::settings::resource::Lookup;
 use crate::settings::scratch::Scratch;
 use crate::settings::step::OnConflict;
-use crate::state::ledger::{Entry, EntryKey, Setting};
+use crate::settings::widening::{WorstCase, add_version};
+use crate::state::ledger::{Entry, Setting};
 use crate::state::{State, TenantState};
 use cvlan_proto::v1::{ChangeSet, ResourceChange};
-use std::collections::BTreeSet;
 use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
@@ -37,35 +37,8 @@ pub(crate) struct Baseline {
     pub tenant: TenantState,
     /// The edit that the previous baseline still has, for the refusal.
     pub origin: String,
-}
-
-#[derive(Clone)]
-struct Edit {
-    entry: Arc<Entry>,
-    target: EditTarget,
-}
-
-impl Edit {
-    /// Returns false if `later`, a version after the edit, shows all access that the edit can have taken away.
-    /// An edit of a deny rule took at most what the rule still denies, and an extension of an allow rule took nothing.
-    fn needs_earlier_version(&self, later: &Policy) -> bool {
-        let EditTarget::Rule(name) = &self.target else { return true };
-        let field = self.entry.key.detail.as_str();
-        match rule_named(later, name).map(|it| it.effect) {
-            // The deny rule may have replaced an allow rule.
-            Some(Effect::Deny) => matches!(field, "" | "allow"),
-            Some(Effect::Allow) => {
-                self.entry.values.is_empty() || !matches!(field, "allow" | "from" | "to")
-            }
-            None => true,
-        }
-    }
-}
-
-/// For each kind of access, the origin of an edit that may have taken any such access away.
-pub(crate) struct UnknownEdits {
-    pub ports: Option<String>,
-    pub logins: Option<String>,
+    /// It has the widest version that an edit can have replaced, because the true one is unknown.
+    pub is_assumed: bool,
 }
 
 /// A change set before its review, and after it.
@@ -135,7 +108,7 @@ impl Merge {
         let (restricting, others): (Vec<_>, Vec<_>) = edits.into_iter().partition(|edit| {
             policies.iter().any(|it| edit.target.is_restricting_member(lookup.tenant, it))
         });
-        merge.undo_in_steps(restricting, |target, tenant| target.toggle(tenant));
+        merge.undo_in_steps(restricting, |edit, tenant| edit.target.toggle(tenant));
         others.into_iter().for_each(|edit| merge.enqueue(edit));
         Ok(Some(Box::new(merge)))
     }
@@ -151,9 +124,8 @@ impl Merge {
             !entry.is_acknowledged
                 && planned.ledger.get(&entry.key).is_none_or(|it| it.seq < entry.seq)
         };
-        let edits = current.tenant.ledger.iter().filter(is_later).filter_map(|entry| {
-            Some(Edit { target: EditTarget::of(&entry.key, current)?, entry: entry.clone() })
-        });
+        let edits =
+            current.tenant.ledger.iter().filter(is_later).filter_map(|it| Edit::of(it, current));
         let mut merge = Self {
             state: current.state.clone(),
             current: current.tenant.clone(),
@@ -174,7 +146,7 @@ impl Merge {
             _ => true,
         });
         let edits = Vec::from_iter(edits);
-        merge.undo_in_steps(edits, |target, tenant| target.copy(planned, tenant));
+        merge.undo_in_steps(edits, |edit, tenant| edit.target.copy(planned, tenant));
         (!merge.baselines.is_empty()).then(|| Box::new(merge))
     }
 
@@ -189,52 +161,89 @@ impl Merge {
     pub fn rewind(&mut self, event: Seq, earlier: &TenantState) {
         let mut edits = Vec::from_iter(self.unread.extract_if(.., |it| it.entry.seq >= event));
         // A ledger has only the last edit of a field.
-        for Edit { entry, target } in &edits {
-            if let Some(entry) = earlier.ledger.edit(&entry.key).filter(|it| it.seq < event) {
-                self.enqueue(Edit { entry: entry.clone(), target: target.clone() });
+        for edit in &edits {
+            if let Some(entry) = earlier.ledger.edit(&edit.entry.key).filter(|it| it.seq < event) {
+                self.enqueue(Edit { entry: entry.clone(), ..edit.clone() });
             }
         }
         edits.retain(|edit| match &edit.target {
             EditTarget::Rule(name) => {
                 let is_by_command =
                     earlier.ledger.edit(&Setting::new("rule", name).whole()).is_some();
-                let policy = earlier.policy();
-                let may_be_abandoned =
-                    is_by_command || rule_named(&policy, name).is_some_and(|it| is_catch_all(it));
-                !may_be_abandoned || !self.is_abandoned(&policy, name)
+                !self.is_harmless_deletion(&earlier.policy(), name, is_by_command)
             }
             _ => true,
         });
-        self.undo(&edits, |target, tenant| target.copy(earlier, tenant));
+        self.undo(&edits, |edit, tenant| edit.target.copy(earlier, tenant));
     }
 
-    /// Adds the last baselines. The set's version stands in for one that history has lost. Returns the edits that
-    /// need an earlier version, and have neither.
-    pub(crate) fn finish(&mut self) -> UnknownEdits {
+    /// Adds the last baselines. Returns the origin of an edit that has ended a route to unknown addresses.
+    pub(crate) fn finish(&mut self) -> Option<String> {
         let wanted = self.wanted.clone();
-        let mut edits = std::mem::take(&mut self.unread);
-        let oldest = self.baselines.last().map_or(&self.current, |it| &it.tenant).policy();
-        let find_unknown = |is_ssh: bool| {
-            let edit = edits.iter().find(|it| {
-                matches!(it.target, EditTarget::SshRule(_)) == is_ssh
-                    && !it.target.is_in(&wanted)
-                    && it.needs_earlier_version(&oldest)
-            });
-            edit.map(|it| it.entry.origin(self.shows_authors))
-        };
-        let unknown = UnknownEdits { ports: find_unknown(false), logins: find_unknown(true) };
-        self.undo_in_steps(edits, |target, tenant| target.copy(&wanted, tenant));
+        let lost = std::mem::take(&mut self.unread);
+        let unknown_route = lost.iter().find(|Edit { entry, target, .. }| {
+            matches!(target, EditTarget::Route(..))
+                && (entry.key.detail == "prefix" || !target.is_in(&wanted))
+        });
+        let unknown_route = unknown_route.map(|it| it.entry.origin(self.shows_authors));
+        self.undo_without_history(lost);
 
         // A grant that the set has too explains no difference between the set and its result.
         let policy = self.current.policy();
         let is_deny = |target: &EditTarget| matches!(target, EditTarget::Rule(name) if rule_named(&policy, name).is_some_and(|it| it.effect == Effect::Deny));
-        edits = std::mem::take(&mut self.undone_last);
+        let mut edits = std::mem::take(&mut self.undone_last);
         edits.retain(|it| {
             is_deny(&it.target) || it.target.is_in(&wanted) != it.target.is_in(&self.current)
         });
         let without_rules = TenantState { policy: Some(Arc::new(Policy::empty())), ..wanted };
-        self.undo_in_steps(edits, |target, tenant| target.copy(&without_rules, tenant));
-        unknown
+        self.undo_in_steps(edits, |edit, tenant| edit.target.copy(&without_rules, tenant));
+        unknown_route
+    }
+
+    fn undo_without_history(&mut self, edits: Vec<Edit>) {
+        let select = |is_selected: &dyn Fn(&Edit) -> bool| {
+            Vec::from_iter(edits.iter().filter(|it| is_selected(it)).cloned())
+        };
+        // Version 0.4 stored no versions, and its outdated files must keep working. Their own version stands in.
+        let has_stand_in = |it: &Edit| {
+            it.target.has_versions()
+                && it.entry.former.is_none()
+                && it.treatment == Treatment::Withheld
+                && it.target.is_in(&self.wanted)
+        };
+        let copied = select(&|it| it.treatment != Treatment::Widened);
+        let unknown = select(&|it| !it.entry.has_all_versions() && !has_stand_in(it));
+        let recorded = select(&|it| self.has_restricting_version(it));
+
+        // The set's version explains the access that only a command gave.
+        let wanted = self.wanted.clone();
+        self.undo_in_steps(copied, |edit, tenant| edit.target.copy(&wanted, tenant));
+        self.undo_in_steps(recorded, |Edit { entry, target, .. }, tenant| {
+            let policy = Arc::make_mut(tenant.policy.get_or_insert_default());
+            entry.former_versions().for_each(|version| add_version(target, version, policy));
+        });
+
+        let known = self.baselines.len();
+        let worst_case =
+            WorstCase { current: &self.current.clone(), result: &self.result.policy() };
+        self.undo_in_steps(unknown, |edit, tenant| {
+            worst_case.add(&edit.target, &edit.entry, tenant)
+        });
+        self.baselines.iter_mut().skip(known).for_each(|it| it.is_assumed = true);
+    }
+
+    fn has_restricting_version(&self, Edit { entry, target, .. }: &Edit) -> bool {
+        entry.former_versions().any(|version| {
+            let EditTarget::Rule(name) = target else { return true };
+            let earlier = target.with_version(version, &self.current.policy());
+            !self.is_harmless_deletion(&earlier, name, version.created_by_command)
+        })
+    }
+
+    fn is_harmless_deletion(&self, earlier: &Policy, name: &str, is_by_command: bool) -> bool {
+        let may_be_abandoned =
+            is_by_command || rule_named(earlier, name).is_some_and(|it| is_catch_all(it));
+        may_be_abandoned && self.is_abandoned(earlier, name)
     }
 
     fn enqueue(&mut self, edit: Edit) {
@@ -262,78 +271,27 @@ impl Merge {
                 .is_none_or(|old| !wanted.rules.values().any(|new| is_successor(old, new)))
     }
 
-    fn undo_in_steps(
-        &mut self,
-        mut edits: Vec<Edit>,
-        undo: impl Fn(&EditTarget, &mut TenantState),
-    ) {
+    fn undo_in_steps(&mut self, mut edits: Vec<Edit>, undo: impl Fn(&Edit, &mut TenantState)) {
         edits.sort_by_key(|it| it.entry.seq);
         for step in edits.rchunks(edits.len().div_ceil(STEPS_MAX).max(1)) {
             self.undo(step, &undo);
         }
     }
 
-    fn undo(&mut self, edits: &[Edit], undo: impl Fn(&EditTarget, &mut TenantState)) {
+    fn undo(&mut self, edits: &[Edit], undo: impl Fn(&Edit, &mut TenantState)) {
         let Some(Edit { entry: first, .. }) = edits.first() else { return };
         let mut tenant = self.baselines.last().map_or(&self.current, |it| &it.tenant).clone();
-        edits.iter().for_each(|it| undo(&it.target, &mut tenant));
+        edits.iter().for_each(|it| undo(it, &mut tenant));
         let mut origin = first.origin(self.shows_authors);
         if edits.iter().any(|it| it.entry.command != first.command) {
             origin += ", or a later one";
         }
-        self.baselines.push(Baseline { tenant, origin });
+        let is_assumed = self.baselines.last().is_some_and(|it| it.is_assumed);
+        self.baselines.push(Baseline { tenant, origin, is_assumed });
     }
 }
 
 /// Returns true if the rule allows everything, like the default rule.
 fn is_catch_all(rule: &Rule) -> bool {
     rule.ports == ["all"] && rule.pairs.terms().all(|it| matches!(it, Term::Any | Term::SameCvlan))
-}
-
-/// The kept edits of the settings that the set states or would change. Others stay in the ledger for ever, and so must not
-/// limit a file that manages only a part of the tenant.
-fn concerned_edits(lookup: Lookup<'_>, input: &MergeInput<'_>) -> Vec<Edit> {
-    let ledger = &lookup.tenant.ledger;
-    let outlook = Outlook::new(lookup, input.wanted);
-    let stated =
-        input.reviewed.basis.iter().flat_map(|it| &it.acknowledged).flat_map(|it| &it.items);
-    let mut keys = BTreeSet::from_iter(stated.filter_map(EntryKey::from_reference));
-    let written = BTreeSet::from_iter(input.reviewed.items.iter().map(|it| (&it.kind, &it.id)));
-    let mut subnets = Vec::new();
-    let mut overruled = BTreeSet::new();
-    for item in input.wanted {
-        let grants = outlook.grants_of(item);
-        let edits = || ledger.edits_of(&grants.setting).filter(|it| !it.is_acknowledged);
-        let is_changed = |member: &str| {
-            item.fields
-                .iter()
-                .flat_map(|it| it.before.iter().chain(&it.after))
-                .any(|it| it == member)
-        };
-        let changed = edits().filter(|it| it.key.detail.strip_prefix('/').is_none_or(is_changed));
-        keys.extend(changed.map(|it| it.key.clone()));
-        if let Some(EditTarget::Route(_, subnet)) = EditTarget::of(&grants.setting.whole(), lookup)
-        {
-            subnets.push(subnet);
-        }
-        // The review lets a set widen a rule or a route if it names the edit, or has all that commands have appended.
-        if grants.parts.contains(&Part::Whole) && written.contains(&(&item.kind, &item.id)) {
-            overruled.insert(grants.setting.whole().subject);
-        }
-    }
-
-    let is_kept = |it: &&Arc<Entry>| {
-        !it.is_acknowledged
-            && !input.named.contains(&it.seq.0)
-            && !overruled.contains(&it.key.subject)
-    };
-    let edits = ledger.iter().filter(is_kept).filter_map(|entry| {
-        Some(Edit { target: EditTarget::of(&entry.key, lookup)?, entry: entry.clone() })
-    });
-    // A route with another prefix or router is another setting, but has the same addresses.
-    let is_concerned = |edit: &Edit| {
-        keys.contains(&edit.entry.key)
-            || matches!(&edit.target, EditTarget::Route(_, own) if subnets.iter().any(|it| overlap(it, own)))
-    };
-    edits.filter(is_concerned).collect()
 }

@@ -5,11 +5,13 @@
 use crate::id::{GroupId, NodeId, UserId};
 use crate::policy::rule::{Policy, Rule};
 use crate::policy::selector::Term;
+use crate::policy::ssh_rule::SshRule;
 use crate::settings::address_moves::is_address_field;
 use crate::settings::fields::ResourceKind;
 use crate::settings::resource::Lookup;
 use crate::state::ledger::{EntryKey, Setting};
 use crate::state::{Route, TenantState};
+use cvlan_proto::v1;
 use ipnet::IpNet;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -101,6 +103,36 @@ impl EditTarget {
         }
     }
 
+    /// Returns true if the ledger stores the versions that edits replace.
+    pub fn has_versions(&self) -> bool {
+        matches!(self, Self::Rule(_) | Self::SshRule(_) | Self::Service(_) | Self::Subnet(_))
+    }
+
+    /// Returns the policy with a version from the ledger in place of the current one.
+    pub fn with_version(&self, version: &v1::FormerVersion, current: &Policy) -> Policy {
+        let mut policy = current.clone();
+        match self {
+            Self::Rule(name) => {
+                let existing = current.numbered_rules().find(|(_, it)| *it.name == **name);
+                let number = existing.map_or(current.last_number + 1, |(number, _)| *number);
+                version.rule.iter().for_each(|it| policy.insert_rule(number, Rule::of(it)));
+            }
+            Self::SshRule(name) => {
+                let others = current.all_ssh().filter(|it| *it.name != **name).cloned();
+                policy.set_ssh(others.chain(version.ssh_rule.as_ref().map(SshRule::of)));
+            }
+            Self::Service(name) => {
+                Arc::make_mut(&mut policy.services).insert(name.clone(), version.values.clone());
+            }
+            Self::Subnet(name) => {
+                let prefixes = version.values.iter().filter_map(|it| it.parse().ok()).collect();
+                Arc::make_mut(&mut policy.subnets).insert(name.clone(), prefixes);
+            }
+            _ => {}
+        }
+        policy
+    }
+
     pub fn copy(&self, source: &TenantState, tenant: &mut TenantState) {
         let old = source.policy();
         let policy = Arc::make_mut(tenant.policy.get_or_insert_default());
@@ -151,7 +183,11 @@ pub(super) fn rule_named<'p>(policy: &'p Policy, name: &str) -> Option<&'p Arc<R
     policy.rules.values().find(|it| *it.name == *name)
 }
 
-fn route<'t>(tenant: &'t TenantState, router: NodeId, subnet: &IpNet) -> Option<&'t Arc<Route>> {
+pub(super) fn route<'t>(
+    tenant: &'t TenantState,
+    router: NodeId,
+    subnet: &IpNet,
+) -> Option<&'t Arc<Route>> {
     tenant.routes_via(router).map(|(route, _)| route).find(|it| it.subnet() == *subnet)
 }
 

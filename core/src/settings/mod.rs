@@ -9,6 +9,7 @@ mod address_gains;
 mod address_moves;
 mod address_rules;
 mod baselines;
+mod concerned_edits;
 mod diff;
 
 #[cfg(test)]
@@ -35,6 +36,7 @@ mod step;
 mod surplus;
 #[cfg(test)]
 mod tests;
+mod widening;
 mod write;
 
 pub(crate) use address_moves::is_address_field;

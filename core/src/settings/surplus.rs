@@ -8,11 +8,13 @@
 
 use crate::id::Seq;
 use crate::rejection::Rejection;
+use crate::settings::edit_target::EditTarget;
 use crate::settings::fields::{Action, Fields, ResourceKind, subtract};
 use crate::settings::grants::Outlook;
 use crate::settings::policy_parts::policy_parts;
 use crate::settings::resource::Lookup;
 use crate::settings::step::label;
+use crate::state::TenantState;
 use crate::state::ledger::Setting;
 use cvlan_base::policy::port::Ports;
 use cvlan_proto::v1::ResourceChange;
@@ -68,7 +70,7 @@ impl Surplus {
             let alone = ResourceChange { fields: vec![field.clone()], ..item.clone() };
             takes_access(outlook.lookup, &alone)
         });
-        Some(Self {
+        let mut surplus = Self {
             kind,
             item: item.clone(),
             wanted: (item.action != Action::Delete.as_str()).then_some(fields),
@@ -78,6 +80,26 @@ impl Surplus {
             edits: edits_of(outlook.lookup, &setting),
             compared: BTreeSet::new(),
             setting,
+        };
+        (!surplus.is_explained_by_ledger(outlook.lookup)).then_some(surplus)
+    }
+
+    /// Like [`Self::is_explained_before`], for the versions that need no log.
+    fn is_explained_by_ledger(&mut self, lookup: Lookup<'_>) -> bool {
+        if self.wanted.is_none() {
+            // A command has created the resource, or moved the route to this router.
+            let edit = lookup.tenant.ledger.edit(&self.setting.whole());
+            return edit
+                .is_some_and(|it| !it.values.is_empty() || self.kind == ResourceKind::Route);
+        }
+        let Some(target) = EditTarget::of(&self.setting.whole(), lookup) else { return false };
+        let edits = lookup.tenant.ledger.edits_of(&self.setting).filter(|it| !it.is_acknowledged);
+        let edits = Vec::from_iter(edits);
+        self.compared.extend(edits.iter().filter(|it| it.has_all_versions()).map(|it| it.seq));
+        edits.iter().flat_map(|it| it.former_versions()).any(|version| {
+            let policy = Some(target.with_version(version, &lookup.tenant.policy()).into());
+            let tenant = TenantState { policy, ..lookup.tenant.clone() };
+            self.is_explained_by(Lookup { tenant: &tenant, ..lookup })
         })
     }
 
@@ -89,6 +111,10 @@ impl Surplus {
         self.compared.insert(edit);
         // A ledger has only the last edit of a field.
         self.edits.extend(edits_of(earlier, &self.setting));
+        self.is_explained_by(earlier)
+    }
+
+    fn is_explained_by(&self, earlier: Lookup<'_>) -> bool {
         let version = read(earlier, self.kind, &self.item.id);
         let Some(wanted) = &self.wanted else {
             // A route that a command has moved to another router is a new one to a file.

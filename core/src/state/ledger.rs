@@ -207,6 +207,8 @@ pub struct Entry {
     pub values: Vec<String>,
     /// The last WireGuard file of a deleted device whose key had been replaced.
     pub config: Option<Box<v1::DeviceConfig>>,
+    /// What the edits of a rule, service or subnet have replaced. `None` below feature level 11.
+    pub former: Option<Box<v1::FormerVersions>>,
 }
 
 impl Entry {
@@ -233,11 +235,20 @@ impl Entry {
             outline: 0,
             values: Vec::new(),
             config: None,
+            former: None,
         }
     }
 
     pub fn is_revocation(&self) -> bool {
         self.key.kind.is_revocation()
+    }
+
+    pub(crate) fn former_versions(&self) -> impl Iterator<Item = &v1::FormerVersion> {
+        self.former.iter().flat_map(|it| &it.items)
+    }
+
+    pub(crate) fn has_all_versions(&self) -> bool {
+        self.former.as_ref().is_some_and(|it| !it.truncated)
     }
 
     /// `event 12 by ann, reason: stolen`. Authors and reasons are for callers who may list users.
@@ -266,6 +277,7 @@ impl Entry {
             outline,
             values,
             config,
+            former,
         } = self.clone();
         v1::SavedLedgerEntry {
             reference: Some(key.to_reference(seq)),
@@ -280,6 +292,7 @@ impl Entry {
             pinned: is_pinned,
             values,
             config: config.map(|it| *it),
+            former: former.map(|it| *it),
         }
     }
 
@@ -299,6 +312,7 @@ impl Entry {
             is_pinned: row.pinned,
             values: row.values,
             config: row.config.map(Box::new),
+            former: row.former.map(Box::new),
         })
     }
 }

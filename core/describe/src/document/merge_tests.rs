@@ -1,12 +1,13 @@
 //! A file is applied, commands edit the tenant, and a commit edits the file. The result must respect both sides.
 
-use super::tests::{Documents as _, office, request};
+use super::tests::{Documents as _, add_office, request};
 use cvlan_core::change::{ChangeCommand, Origin};
 use cvlan_core::id::Seq;
 use cvlan_core::policy::analysis::merge::check_merge;
 use cvlan_core::rng::Rng;
+use cvlan_core::rules::{LEVEL_10, LEVEL_11};
 use cvlan_core::settings::Lookup;
-use cvlan_core::testing::{World, policy, tenant};
+use cvlan_core::testing::{World, given_at, policy, tenant};
 use cvlan_core::{Command, State};
 use cvlan_proto::v1;
 use serde_json::{Value, json};
@@ -55,22 +56,40 @@ fn file(text: &str) -> v1::ApplyRequest {
     request(settings, &["routes", "groups"])
 }
 
+/// What shows the versions that the commands have replaced.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Evidence {
+    Log,
+    /// The log is trimmed.
+    Ledger,
+    /// The log is trimmed, and the commands preceded the upgrade to level 11.
+    None,
+}
+
 struct Pipeline {
     world: World,
+    evidence: Evidence,
     /// The state before each command, by its first event.
     history: BTreeMap<Seq, State>,
 }
 
 impl Pipeline {
     fn new(first: &str) -> Self {
-        let mut world = office();
+        Self::with(Evidence::Log, first)
+    }
+
+    fn with(evidence: Evidence, first: &str) -> Self {
+        let level = if evidence == Evidence::None { LEVEL_10 } else { LEVEL_11 };
+        let mut world = add_office(given_at(level));
         world.apply_document(&file(first));
-        Self { world, history: BTreeMap::new() }
+        Self { world, history: BTreeMap::new(), evidence }
     }
 
     fn command(&mut self, text: &str) {
         let items = self.world.plan(tenant(1), &file(text), true).unwrap().items;
-        self.history.insert(Seq(self.world.seq + 1), self.world.state.clone());
+        if self.evidence == Evidence::Log {
+            self.history.insert(Seq(self.world.seq + 1), self.world.state.clone());
+        }
         let set = v1::ChangeSet { items, basis: None };
         let origin = Origin::RevertTo(Default::default());
         self.world.ok(Command::Change(ChangeCommand::Apply { tenant: tenant(1), origin, set }));
@@ -78,6 +97,9 @@ impl Pipeline {
 
     /// Runs the controller's checks, and applies the file.
     fn commit(&mut self, text: &str) -> Result<(), String> {
+        if self.world.state.system.feature_level < LEVEL_11 {
+            self.world.raise_level();
+        }
         let file = v1::ApplyRequest { keep_restrictions: Some(true), ..file(text) };
         let mut plan = self.world.plan(tenant(1), &file, true).map_err(|it| it.detail)?;
         let before = |edit: Seq| {
@@ -116,6 +138,17 @@ fn edited(text: &str, edits: &str) -> String {
     })
 }
 
+/// The commands edit the first file one after the other. The commit edits the first file too.
+fn refusal(evidence: Evidence, first: &str, commands: &[&str], commit: &str) -> Option<String> {
+    let mut pipeline = Pipeline::with(evidence, first);
+    let mut text = first.to_owned();
+    for command in commands {
+        text = edited(&text, command);
+        pipeline.command(&text);
+    }
+    pipeline.commit(&edited(first, commit)).err()
+}
+
 const RULE: &str = "old allow 22,80 from tag:a to any";
 const UNRELATED: &str = "+dns allow udp/53 from node:tv to node:web";
 
@@ -128,7 +161,7 @@ fn an_indirect_edit_undoes_the_restriction_of_neither_side() {
     const SSH: &str = "old as root,deploy from node:tv to node:web";
     const SERVICE: &str = "r allow db,22 from tag:a to any; service db 5432";
     // The first file, the commands, the commit, and the refused access.
-    let rows: [(&str, &[&str], &str, &str); 27] = [
+    let rows: [(&str, &[&str], &str, &str); 32] = [
         (OPEN, &[" in> out"], "/24 in>/25 in", "tcp from addresses in 192.168.7.0/25"),
         (OPEN, &[" in> out"], "/24 in>/25 out", ""),
         (OPEN, &[" in> out"], "+route 192.168.8.0/24 in", ""),
@@ -151,6 +184,11 @@ fn an_indirect_edit_undoes_the_restriction_of_neither_side() {
         (RULE, &["22,80>80"], "old allow 22,80>new allow 80", ""),
         (RULE, &["22,80>80"], "old allow 22,80 from tag:a>other allow 22 from tag:b", ""),
         (RULE, &["22,80>80"], "22,80>80 & +split allow 22 from tag:a to any", "tcp/22"),
+        (RULE, &["22,80>80"], "22,80>80,443 & +split allow 22 from tag:a to any", "tcp/22"),
+        (RULE, &["22,80>80"], "22,80>80 & :a>:a,tag:b & +new allow 22 from tag:a to any", "tcp/22"),
+        (RULE, &["22,80>80"], "22,80>80 & :a>:a,tag:b", ""),
+        (RULE, &["22,80>80"], "+tls allow 443 from tag:a to any", ""),
+        (RULE, &["22,80>80,443"], "+", ""),
         (RULE, &["22,80>80", "80>81"], "old allow 22,80>new allow 22", "tcp/22"),
         (RULE, &["any>any briefly"], "old>new", "tcp/22, tcp/80"),
         (RULE, &["old allow 22,80 from tag:a to any>"], "old>new", "tcp/22, tcp/80"),
@@ -179,15 +217,15 @@ fn an_indirect_edit_undoes_the_restriction_of_neither_side() {
     ];
     for (first, commands, commit, refused) in rows {
         for (commit, refused) in [(commit, refused), ("+", ""), (UNRELATED, "")] {
-            let mut pipeline = Pipeline::new(first);
-            let mut text = first.to_owned();
-            for command in commands {
-                text = edited(&text, command);
-                pipeline.command(&text);
+            for evidence in [Evidence::Log, Evidence::Ledger] {
+                // The ledger lacks the prefix under which a deleted route was published.
+                let is_unknown = evidence == Evidence::Ledger && commit.contains("/16");
+                let refused = if is_unknown { "too old" } else { refused };
+                let detail = refusal(evidence, first, commands, commit).unwrap_or_default();
+                let is_expected =
+                    detail.contains(refused) && detail.is_empty() == refused.is_empty();
+                assert!(is_expected, "{evidence:?} | {first} | {commands:?} | {commit}: {detail}");
             }
-            let detail = pipeline.commit(&edited(first, commit)).err().unwrap_or_default();
-            let is_expected = detail.contains(refused) && detail.is_empty() == refused.is_empty();
-            assert!(is_expected, "{first} | {commands:?} | {commit}: {detail}");
         }
     }
 }
@@ -228,24 +266,54 @@ fn a_file_may_replace_a_deleted_catch_all_but_not_rename_it() {
 
 #[test]
 fn trimmed_history_refuses_a_rename_but_no_unrelated_grant() {
-    let mut pipeline = Pipeline::new(RULE);
+    let mut pipeline = Pipeline::with(Evidence::None, RULE);
     pipeline.command(&edited(RULE, "22,80>80"));
-    pipeline.history.clear();
     assert!(pipeline.commit(&edited(RULE, "old>new")).unwrap_err().contains("too old"));
     assert!(pipeline.commit(&edited(RULE, "+copy allow 22 from tag:a to any")).is_err());
     assert_eq!(pipeline.commit(&edited(RULE, UNRELATED)), Ok(()));
 }
 
-/// Returns the refusal of a commit that follows the commands after their history was trimmed.
-fn refusal_without_history(first: &str, commands: &[&str], commit: &str) -> Option<String> {
-    let mut pipeline = Pipeline::new(first);
-    let mut text = first.to_owned();
-    for command in commands {
-        text = edited(&text, command);
-        pipeline.command(&text);
+#[test]
+fn a_file_with_an_unrecorded_edit_returns_its_access_only_in_a_second_step() {
+    const SERVICE: &str = "r allow db from tag:a to any; service db 22,80";
+    const SUBNET: &str = "r allow 22 from tag:a to subnet:lab; subnet lab 192.168.7.0/24";
+    const ROUTE: &str = "r allow 22 from any to any; route 192.168.7.0/24 in";
+    const SSH: &str = "old as root,deploy from node:tv to node:web";
+    const GRANT: &str = "+new allow 22 from tag:a to any";
+    // The first file, the command, and the grant of the removed access.
+    let rows = [
+        (RULE, "22,80>80", GRANT),
+        (RULE, "tag:a>tag:b", GRANT),
+        (RULE, "any>node:web", GRANT),
+        (RULE, "any>any except tag:b", GRANT),
+        (RULE, "any>any briefly", GRANT),
+        (SERVICE, "22,80>80", GRANT),
+        (SUBNET, "/24>/25", GRANT),
+        (ROUTE, " in> out", "+route 192.168.7.0/25 in"),
+        (SSH, "root,>", "+new as root from node:tv to node:web"),
+        (SSH, "web>web check 1h", "+new as root from node:tv to node:web"),
+    ];
+    for (first, command, grant) in rows {
+        let copied = edited(first, command);
+        let mut pipeline = Pipeline::with(Evidence::None, first);
+        pipeline.command(&copied);
+        let detail = pipeline.commit(&edited(&copied, grant)).expect_err(command);
+        assert!(detail.contains("too old"), "{command}: {detail}");
+        assert_eq!(pipeline.commit(&edited(&copied, UNRELATED)), Ok(()), "{command}");
+        assert_eq!(pipeline.commit(&edited(&copied, grant)), Ok(()), "{command}");
     }
-    pipeline.history.clear();
-    pipeline.commit(&edited(first, commit)).err()
+}
+
+#[test]
+fn versions_beyond_the_limit_of_the_ledger_count_as_the_widest() {
+    let mut pipeline = Pipeline::with(Evidence::Ledger, RULE);
+    for port in 1_000..1_300 {
+        pipeline.command(&edited(RULE, &format!("22>{port}")));
+    }
+    pipeline.command(&edited(RULE, "22,>"));
+    let detail = pipeline.commit(&edited(RULE, "+new allow 1299 from tag:a to any")).unwrap_err();
+    assert!(detail.contains("too old"), "{detail}");
+    assert_eq!(pipeline.commit(&edited(RULE, UNRELATED)), Ok(()));
 }
 
 #[test]
@@ -255,7 +323,9 @@ fn the_ledger_explains_some_edits_without_history() {
     const EXTENDED: &[&str] = &["22,80>80 & tag:a>tag:a,tag:b"];
     const SSH: &str = "old as root,deploy from node:tv to node:web";
     // The first file, the commands, the commit, and whether it is refused.
-    let rows: [(&str, &[&str], &str, bool); 11] = [
+    let rows: [(&str, &[&str], &str, bool); 13] = [
+        (RULE, &["old allow 22,80 from tag:a to any>"], UNRELATED, false),
+        (RULE, &["22,80>80"], "+tls allow 443 from tag:a to any", false),
         (OPEN, DENY, UNRELATED, false),
         (OPEN, DENY, "22,3389>22", true),
         (RULE, &["allow 22,80>deny 23"], "old>new", true),
@@ -269,7 +339,7 @@ fn the_ledger_explains_some_edits_without_history() {
         (SSH, &["root,>"], "old>new", true),
     ];
     for (first, commands, commit, is_refused) in rows {
-        let refusal = refusal_without_history(first, commands, commit);
+        let refusal = refusal(Evidence::None, first, commands, commit);
         assert_eq!(refusal.is_some(), is_refused, "{first} | {commands:?} | {commit}: {refusal:?}");
     }
 }
@@ -277,8 +347,8 @@ fn the_ledger_explains_some_edits_without_history() {
 /// Both stories end with the same rule, ledger and file. Only in the second is the file meant to close port 443.
 #[test]
 fn an_outdated_file_looks_like_a_restriction_without_history() {
-    let outdated = refusal_without_history(RULE, &["22,80>80,443"], "+");
-    let restricting = refusal_without_history(&edited(RULE, "80>80,443"), &["22,>"], ",443>");
+    let outdated = refusal(Evidence::None, RULE, &["22,80>80,443"], "+");
+    let restricting = refusal(Evidence::None, &edited(RULE, "80>80,443"), &["22,>"], ",443>");
     for refusal in [outdated, restricting] {
         assert!(refusal.unwrap().contains("too old"));
     }
@@ -370,6 +440,15 @@ fn access(world: &World) -> BTreeSet<String> {
 
 #[test]
 fn a_random_merge_fails_or_keeps_what_either_side_took_away() {
+    check_random_merges(Evidence::Log);
+}
+
+#[test]
+fn a_random_merge_is_as_safe_after_the_log_is_trimmed() {
+    check_random_merges(Evidence::Ledger);
+}
+
+fn check_random_merges(evidence: Evidence) {
     const SLOTS: usize = 12;
     let seeds = if std::env::var_os("CVLAN_SOAK").is_some() { 1_500 } else { 80 };
     let mut refused = 0;
@@ -378,7 +457,7 @@ fn a_random_merge_fails_or_keeps_what_either_side_took_away() {
     for seed in (0..seeds).chain([192, 296]) {
         let mut rng = Rng(seed);
         let first = Vec::from_iter((0..SLOTS).map(|slot| random_line(&mut rng, slot)));
-        let mut pipeline = Pipeline::new(&first.join("; "));
+        let mut pipeline = Pipeline::with(evidence, &first.join("; "));
         let base = access(&pipeline.world);
         let mut untouched = base.clone();
         let mut commands = first.clone();
@@ -392,6 +471,10 @@ fn a_random_merge_fails_or_keeps_what_either_side_took_away() {
             untouched = &untouched & &access(&pipeline.world);
         }
         let current = access(&pipeline.world);
+        if seed % 4 == 1 {
+            // The commit has the commands' edits, and a new rule.
+            commit = [commands.clone(), vec![format!("new-{}", random_line(&mut rng, 0))]].concat();
+        }
         commit[rng.below(5) as usize].insert_str(0, "renamed-");
         commit.rotate_left(rng.below(5) as usize);
         let is_unrelated = seed % 4 == 0;

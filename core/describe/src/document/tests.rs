@@ -21,7 +21,10 @@ pub(crate) fn key(n: u8) -> String {
 
 /// CVLAN `net` has the machine `web` (10.0.0.2) and the devices `printer` and `tv`. `ann` is a member.
 pub(crate) fn office() -> World {
-    let mut world = given();
+    add_office(given())
+}
+
+pub(super) fn add_office(mut world: World) -> World {
     world.register(machine(1)).unwrap();
     world.ok(node_create(1, 1, 2, "printer"));
     world.ok(node_create(1, 1, 3, "tv"));

@@ -18,10 +18,14 @@ Examples:
       --manual-auth-hook 'cvlancli acme-hook' -d wiki.vpn.example.net
   sudo cvlancli acme-hook present _acme-challenge.wiki.vpn.example.net. VALUE
 
-Without arguments it reads certbot's variables. The arguments are those of lego's provider exec.
-An administrator first adds a record in the tenant's public zone, with this machine as a target:
+Your ACME client calls this command to publish a DNS-01 challenge. Use it as certbot's
+--manual-auth-hook, or call it from the script of lego's DNS provider `exec`.
+Run the ACME client as root. The command prints nothing on success.
+
+First, an administrator must point the certificate's name at this machine, here `web`:
   cvlanctl name add wiki.vpn.example.net --to web
-It needs root, and prints nothing on success. A challenge expires after 10 minutes, so cleanup does nothing.")]
+
+A challenge expires after 10 minutes, so you need no cleanup hook.")]
 pub struct AcmeHook {
     /// As lego passes them: `present NAME VALUE` or `cleanup`. certbot needs no arguments
     // A value may begin with a hyphen.

@@ -97,6 +97,10 @@ impl<'e> Endpoint<'e> {
         matches!(self, Self::Routed(_) | Self::Named(_))
     }
 
+    pub fn is_routed(&self) -> bool {
+        matches!(self, Self::Routed(_))
+    }
+
     pub fn may_share_owner(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Nodes { owners, .. }, Self::Nodes { owners: others, .. }) => {

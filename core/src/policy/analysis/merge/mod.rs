@@ -31,19 +31,17 @@ const STEPS_MAX: usize = 1_000_000_000;
 const LOGINS_MAX: usize = 10_000;
 
 pub fn check_merge(mut merge: Box<Merge>) -> Result<(), Rejection> {
-    let unknown = merge.finish();
+    let unknown_route = merge.finish();
     let sides = [&merge.result, &merge.current, &merge.wanted];
     let tenants =
         Vec::from_iter(sides.into_iter().chain(merge.baselines.iter().map(|it| &it.tenant)));
     let policies = Vec::from_iter(tenants.iter().map(|it| it.policy()));
-    let mut check =
-        MergeCheck { merge: &merge, tenants, unknown: unknown.ports, steps: Cell::new(0) };
+    let check = MergeCheck { merge: &merge, tenants, unknown_route, steps: Cell::new(0) };
     check.compare(&policies, true, &|ports| match *ports == Ports::all() {
         true => "all ports".to_owned(),
         false => ports.to_string(),
     })?;
 
-    check.unknown = unknown.logins;
     let logins = Logins::of(&policies)?;
     let encoded = Vec::from_iter(policies.iter().map(|it| Arc::new(logins.encode(it))));
     check.compare(&encoded, false, &|ports| logins.describe(ports))
@@ -57,12 +55,20 @@ fn too_complex() -> Rejection {
     Rejection::conflict("policy_too_complex", detail)
 }
 
+fn too_old(origin: &str) -> String {
+    format!(
+        "An earlier command ({origin}) may have removed that access, but the command is too old \
+         to check, so nothing was applied. Copy the command's edit into your file, and apply the \
+         file without the new access. Then add the access"
+    )
+}
+
 struct MergeCheck<'c> {
     merge: &'c Merge,
     /// The result, the current tenant, the set's version, and the baselines.
     tenants: Vec<&'c TenantState>,
-    /// The origin of an edit whose earlier version is unknown. Any gain might undo it.
-    unknown: Option<String>,
+    /// The origin of an edit that has ended a route to unknown addresses. Any gain of a routed address might undo it.
+    unknown_route: Option<String>,
     steps: Cell<usize>,
 }
 
@@ -132,8 +138,9 @@ impl MergeCheck<'_> {
                 }
                 let mut relations =
                     [false].into_iter().chain(source.may_share_owner(destination).then_some(true));
+                let is_routed = source.is_routed() || destination.is_routed();
                 let excess = relations.find_map(|is_same_user| {
-                    self.find_excess(&versions, Pair { from, to, is_same_user })
+                    self.find_excess(&versions, Pair { from, to, is_same_user, is_routed })
                 });
                 if let Some((ports, reason)) = excess {
                     let access = describe(&ports, source, destination);
@@ -163,7 +170,7 @@ impl MergeCheck<'_> {
                 ))
             })
         };
-        self.unknown.is_some()
+        self.unknown_route.is_some() && endpoint.is_routed()
             || self.steps.get() > STEPS_MAX
             || differ(result, wanted)
             || baselines.iter().any(|it| differ(it, current))
@@ -207,6 +214,9 @@ impl MergeCheck<'_> {
                 let mut returned = common(&hidden, &taken);
                 taken.add(&denied(current).without(&denied(version)));
                 returned.add(&common(&gained, &taken));
+                if !returned.is_empty() && baseline.is_assumed {
+                    return Some((returned, too_old(&baseline.origin)));
+                }
                 if !returned.is_empty() {
                     let reason = format!(
                         "An earlier command ({}) removed that access, so nothing was applied. \
@@ -216,14 +226,9 @@ impl MergeCheck<'_> {
                     return Some((returned, reason));
                 }
             }
-            if let Some(origin) = self.unknown.as_ref().filter(|_| !gained.is_empty()) {
-                let reason = format!(
-                    "An earlier command ({origin}) may have removed that access, but the command \
-                     is too old to check, so nothing was applied. Apply your file without the new \
-                     access first, and then with it. To skip the check, omit --keep-restrictions \
-                     once"
-                );
-                return Some((gained, reason));
+            let unknown_route = self.unknown_route.as_ref().filter(|_| pair.is_routed);
+            if let Some(origin) = unknown_route.filter(|_| !gained.is_empty()) {
+                return Some((gained, too_old(origin)));
             }
         }
 

@@ -18,6 +18,8 @@ pub(super) struct Pair {
     pub from: usize,
     pub to: usize,
     pub is_same_user: bool,
+    /// One end is behind a router.
+    pub is_routed: bool,
 }
 
 /// What the versions share.
@@ -67,7 +69,7 @@ impl<'v> Version<'v> {
 
     pub fn outcomes(&self, pair: Pair) -> impl Iterator<Item = &Outcome> {
         self.frame.steps.update(|it| it + 1 + self.rules.len() / 512);
-        let Pair { from, to, is_same_user } = pair;
+        let Pair { from, to, is_same_user, .. } = pair;
         let ends =
             self.rules_of(from, true, is_same_user).zip(self.rules_of(to, false, is_same_user));
         let common = ends.into_iter().flat_map(|(from, to)| from.common(to));
