@@ -59,10 +59,8 @@ impl Observer<'_> {
         for mut entry in Vec::from_iter(edits.map(|it| Entry::clone(it))) {
             let Some(former) = &mut entry.former else { continue };
             let created_by_command = self.tenant.ledger.edit(&setting.whole()).is_some();
-            let version = v1::FormerVersion { created_by_command, ..version() };
-            if former.items.contains(&version) {
-                continue;
-            }
+            let version =
+                v1::FormerVersion { created_by_command, seq: self.event.seq, ..version() };
             match former.encoded_len() + version.encoded_len() <= FORMER_BYTES_MAX {
                 true => former.items.push(version),
                 false => former.truncated = true,

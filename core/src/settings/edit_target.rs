@@ -1,4 +1,4 @@
-//! The settings that decide which pairs may connect. `baselines.rs` copies them between versions of a tenant.
+//! The settings that decide which pairs may connect. `baselines/` copies them between versions of a tenant.
 //!
 //! A copy validates nothing, and maintains only what the analysis reads. Its result must never be stored.
 
@@ -114,7 +114,8 @@ impl EditTarget {
         match self {
             Self::Rule(name) => {
                 let existing = current.numbered_rules().find(|(_, it)| *it.name == **name);
-                let number = existing.map_or(current.last_number + 1, |(number, _)| *number);
+                policy.last_number += 1;
+                let number = existing.map_or(policy.last_number, |(number, _)| *number);
                 version.rule.iter().for_each(|it| policy.insert_rule(number, Rule::of(it)));
             }
             Self::SshRule(name) => {

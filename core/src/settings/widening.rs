@@ -1,7 +1,7 @@
-//! Undoes an edit whose earlier state the log cannot supply.
+//! Undoes an edit whose exact earlier state is unknown.
 //!
-//! The result allows at least what any version before the edit allowed. It uses the versions in the ledger. Without those,
-//! each edited field gets its widest value: a rule whose ports were edited allows all ports, but only between its own ends.
+//! The result allows at least what any version before the edit allowed. If the ledger lacks a version, each edited field gets
+//! its widest value: a rule whose ports were edited allows all ports, but only between its own ends.
 //! As in `edit_target.rs`, the result must never be stored.
 
 use crate::id::NodeId;
@@ -16,21 +16,15 @@ use cvlan_proto::v1;
 use ipnet::IpNet;
 use std::sync::Arc;
 
-/// Adds the access of a version from the ledger.
-pub(super) fn add_version(target: &EditTarget, version: &v1::FormerVersion, policy: &mut Policy) {
-    match target {
-        EditTarget::Rule(name) => {
-            remove_denies(policy, |it| *it.name == **name);
-            let rule = version.rule.as_ref().map(Rule::of);
-            if let Some(rule) = rule.filter(|it| it.effect == Effect::Allow) {
-                add_rule(policy, rule);
-            }
-        }
-        EditTarget::SshRule(_) => add_ssh_rule(policy, version.ssh_rule.as_ref().map(SshRule::of)),
-        EditTarget::Service(name) => add_ports(policy, name, &version.values),
-        EditTarget::Subnet(name) => add_prefixes(policy, name, &version.values),
-        _ => {}
-    }
+/// Returns true if the version is a rule for a group that the tenant lacks.
+pub(super) fn names_deleted_group(version: &v1::FormerVersion, tenant: &TenantState) -> bool {
+    let rule = version.rule.iter().map(|it| Rule::of(it).pairs);
+    let mut all = rule.chain(version.ssh_rule.iter().map(|it| SshRule::of(it).pairs));
+    all.any(|pairs| pairs.terms().any(|term| is_deleted_group(term, tenant)))
+}
+
+fn is_deleted_group(term: &Term, tenant: &TenantState) -> bool {
+    matches!(term, Term::Group(id) if !tenant.groups.contains_key(id))
 }
 
 /// Assumes the widest earlier version of settings.
@@ -43,6 +37,9 @@ pub(super) struct WorstCase<'w> {
 impl WorstCase<'_> {
     pub fn add(&self, target: &EditTarget, edit: &Entry, tenant: &mut TenantState) {
         let policy = Arc::make_mut(tenant.policy.get_or_insert_default());
+        if edit.has_all_versions() {
+            return edit.former_versions().for_each(|it| self.add_version(target, it, policy));
+        }
         match target {
             EditTarget::Rule(name) => {
                 remove_denies(policy, |it| *it.name == **name);
@@ -50,7 +47,7 @@ impl WorstCase<'_> {
                     add_rule(policy, rule);
                 }
             }
-            EditTarget::SshRule(name) => add_ssh_rule(policy, Some(self.widest_ssh_rule(name))),
+            EditTarget::SshRule(name) => add_ssh_rule(policy, self.widest_ssh_rule(name)),
             EditTarget::Service(name) if edit.values.is_empty() => {
                 add_ports(policy, name, &["all".to_owned()]);
             }
@@ -78,6 +75,31 @@ impl WorstCase<'_> {
         }
     }
 
+    fn add_version(&self, target: &EditTarget, version: &v1::FormerVersion, policy: &mut Policy) {
+        if let Some(rule) = version.rule.as_ref().map(Rule::of) {
+            remove_denies(policy, |it| it.name == rule.name);
+            if rule.effect == Effect::Allow {
+                add_rule(policy, Rule { pairs: self.widen_deleted_groups(rule.pairs), ..rule });
+            }
+        }
+        if let Some(rule) = version.ssh_rule.as_ref().map(SshRule::of) {
+            add_ssh_rule(policy, SshRule { pairs: self.widen_deleted_groups(rule.pairs), ..rule });
+        }
+        match target {
+            EditTarget::Service(name) => add_ports(policy, name, &version.values),
+            EditTarget::Subnet(name) => add_prefixes(policy, name, &version.values),
+            _ => {}
+        }
+    }
+
+    /// Any node may have been a member.
+    fn widen_deleted_groups(&self, mut pairs: Pairs) -> Pairs {
+        let selectors = pairs.from.any_of.iter_mut().chain(&mut pairs.to.any_of);
+        let terms = selectors.flat_map(|it| &mut it.0);
+        terms.filter(|it| is_deleted_group(it, self.current)).for_each(|it| *it = Term::Any);
+        pairs
+    }
+
     /// Returns true if the field may have allowed more. The deletion of a rule counts for each field.
     fn is_narrowed(&self, setting: &Setting, field: &str) -> bool {
         let edits = ["", field].map(|it| self.current.ledger.edit(&setting.field(it)));
@@ -93,7 +115,7 @@ impl WorstCase<'_> {
         let policy = self.current.policy();
         let current = policy.all_rules().find(|it| *it.name == *name);
         let mut rule = self.widen(&setting, current.map(|it| Rule::clone(it)).unwrap_or_default());
-        if self.is_narrowed(&setting, "allow") {
+        if current.is_none() || self.is_narrowed(&setting, "allow") {
             rule.effect = Effect::Allow;
             rule.ports = vec!["all".to_owned()];
         }
@@ -104,7 +126,7 @@ impl WorstCase<'_> {
         let setting = Setting::new("ssh_rule", name);
         let policy = self.current.policy();
         let mut rule = policy.all_ssh().find(|it| *it.name == *name).cloned().unwrap_or_default();
-        if self.is_narrowed(&setting, "as") {
+        if rule.accounts.is_empty() || self.is_narrowed(&setting, "as") {
             rule.accounts.extend(self.result.ssh.iter().flat_map(|it| it.accounts.clone()));
         }
         rule.check_ms.take_if(|_| self.is_narrowed(&setting, "check"));
@@ -112,11 +134,11 @@ impl WorstCase<'_> {
         SshRule { pairs, until_ms, is_disabled, ..rule }
     }
 
-    /// Widens the fields that both kinds of rule have.
+    /// Widens the fields that both kinds of rule have. A rule that has expired comes with empty fields.
     fn widen(&self, setting: &Setting, mut rule: Rule) -> Rule {
         let Pairs { from, to } = &mut rule.pairs;
         for (end, any_of, except) in [(from, "from", "except"), (to, "to", "toExcept")] {
-            if self.is_narrowed(setting, any_of) {
+            if end.any_of.is_empty() || self.is_narrowed(setting, any_of) {
                 end.any_of = vec![Selector(vec![Term::Any])];
             }
             if self.is_narrowed(setting, except) {
@@ -134,8 +156,10 @@ fn add_rule(policy: &mut Policy, rule: Rule) {
     policy.insert_rule(policy.last_number, rule);
 }
 
-fn add_ssh_rule(policy: &mut Policy, rule: Option<SshRule>) {
-    policy.ssh = policy.ssh.iter().cloned().chain(rule.filter(|it| !it.is_disabled)).collect();
+fn add_ssh_rule(policy: &mut Policy, rule: SshRule) {
+    if !rule.is_disabled {
+        policy.ssh = policy.ssh.iter().cloned().chain([rule]).collect();
+    }
 }
 
 fn remove_denies(policy: &mut Policy, is_removed: impl Fn(&Rule) -> bool) {

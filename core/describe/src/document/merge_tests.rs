@@ -160,8 +160,25 @@ fn an_indirect_edit_undoes_the_restriction_of_neither_side() {
         "r allow 22 from group:ops,tag:a to node:web; group ops tv,web; tags printer a";
     const SSH: &str = "old as root,deploy from node:tv to node:web";
     const SERVICE: &str = "r allow db,22 from tag:a to any; service db 5432";
+    const GROUP: &str = "old allow 22 from group:ops to node:web; group ops tv";
+    const DENIED: &str =
+        "r allow tcp from any to any; service admin 22,3389; no deny admin from node:tv to any";
+    const TWO: &str = "one allow 1 from tag:a to any; two allow 2 from tag:a to any";
     // The first file, the commands, the commit, and the refused access.
-    let rows: [(&str, &[&str], &str, &str); 32] = [
+    let rows: [(&str, &[&str], &str, &str); 35] = [
+        (
+            GROUP,
+            &["old allow 22 from group:ops to node:web; group ops tv>"],
+            "old>new & ops>sre",
+            "tcp/22",
+        ),
+        (DENIED, &["deny admin>deny admin,23"], "deny admin>deny admin,23 & 22,3389>22", ""),
+        (
+            TWO,
+            &["one allow 1 from tag:a to any>", "two allow 2 from tag:a to any>"],
+            "two>new",
+            "tcp/2",
+        ),
         (OPEN, &[" in> out"], "/24 in>/25 in", "tcp from addresses in 192.168.7.0/25"),
         (OPEN, &[" in> out"], "/24 in>/25 out", ""),
         (OPEN, &[" in> out"], "+route 192.168.8.0/24 in", ""),
@@ -301,6 +318,32 @@ fn a_file_with_an_unrecorded_edit_returns_its_access_only_in_a_second_step() {
         assert!(detail.contains("too old"), "{command}: {detail}");
         assert_eq!(pipeline.commit(&edited(&copied, UNRELATED)), Ok(()), "{command}");
         assert_eq!(pipeline.commit(&edited(&copied, grant)), Ok(()), "{command}");
+    }
+}
+
+#[test]
+fn an_expired_rule_does_not_return_under_another_name() {
+    for evidence in [Evidence::Log, Evidence::Ledger, Evidence::None] {
+        let mut pipeline = Pipeline::with(evidence, RULE);
+        pipeline.command(&edited(RULE, "any>any briefly"));
+        pipeline.world.now_ms = 4_200_000_000_000;
+        pipeline.command("other deny 23 from node:tv to node:web");
+        let detail = pipeline.commit(&edited(RULE, "old>new")).unwrap_err();
+        assert!(detail.contains("tcp/22"), "{evidence:?}: {detail}");
+    }
+}
+
+#[test]
+fn many_stored_edits_refuse_only_the_access_that_they_removed() {
+    let rules = |ports: std::ops::Range<u16>| {
+        Vec::from_iter(ports.map(|it| format!("r{it} allow {it} from tag:a to any"))).join("; ")
+    };
+    let first = rules(1..40);
+    let mut pipeline = Pipeline::with(Evidence::Ledger, &first);
+    (2..40).for_each(|port| pipeline.command(&rules(port..40)));
+    for (port, is_refused) in [(1, true), (20, true), (38, true), (443, false)] {
+        let result = pipeline.commit(&format!("{first}; new allow {port} from tag:a to any"));
+        assert_eq!(result.is_err(), is_refused, "{port}: {result:?}");
     }
 }
 

@@ -234,8 +234,8 @@ impl MergeCheck<'_> {
 
         let mut unwanted = open.without(&wanted.open(pair, time_ms));
         let unasked = common(&unwanted, &gained);
-        for version in baselines {
-            if !unwanted.is_empty() {
+        for (version, baseline) in baselines.iter().zip(&self.merge.baselines) {
+            if !unwanted.is_empty() && !baseline.is_assumed {
                 unwanted = common(&unwanted, &version.open(pair, time_ms));
             }
         }

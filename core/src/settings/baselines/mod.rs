@@ -7,7 +7,9 @@
 //!  current ─► restricting memberships ─► other edits, newest first, read from history ─► creations, other memberships
 //! ```
 //! Creations come last, because a rule that does not exist would hide what a command has removed from it.
-//! `widening.rs` undoes the edits that history has lost.
+//! `trimmed.rs` undoes the edits that history has lost.
+
+mod trimmed;
 
 use crate::id::{Seq, TenantId};
 use crate::machine::Context;
@@ -15,13 +17,12 @@ use crate::meta::Meta;
 use crate::policy::rule::{DEFAULT_RULE, Effect, Policy, Rule};
 use crate::policy::selector::Term;
 use crate::rejection::Rejection;
-use crate::settings::concerned_edits::{Edit, Treatment, concerned_edits};
+use crate::settings::concerned_edits::{Edit, concerned_edits};
 use crate::settings::edit_target::{EditTarget, rule_named};
 use crate::settings::execute::execute;
 use crate::settings::resource::Lookup;
 use crate::settings::scratch::Scratch;
 use crate::settings::step::OnConflict;
-use crate::settings::widening::{WorstCase, add_version};
 use crate::state::ledger::{Entry, Setting};
 use crate::state::{State, TenantState};
 use cvlan_proto::v1::{ChangeSet, ResourceChange};
@@ -147,6 +148,7 @@ impl Merge {
         });
         let edits = Vec::from_iter(edits);
         merge.undo_in_steps(edits, |edit, tenant| edit.target.copy(planned, tenant));
+        merge.restore_groups(planned);
         (!merge.baselines.is_empty()).then(|| Box::new(merge))
     }
 
@@ -175,6 +177,19 @@ impl Merge {
             _ => true,
         });
         self.undo(&edits, |edit, tenant| edit.target.copy(earlier, tenant));
+        if !edits.is_empty() {
+            self.restore_groups(earlier);
+        }
+    }
+
+    /// A restored rule may name a group that was deleted after it.
+    fn restore_groups(&mut self, earlier: &TenantState) {
+        let Some(Baseline { tenant, .. }) = self.baselines.last_mut() else { return };
+        let deleted =
+            earlier.groups.iter().filter(|(id, _)| !self.current.groups.contains_key(*id));
+        for (id, group) in deleted {
+            tenant.groups.insert(*id, group.clone());
+        }
     }
 
     /// Adds the last baselines. Returns the origin of an edit that has ended a route to unknown addresses.
@@ -186,7 +201,8 @@ impl Merge {
                 && (entry.key.detail == "prefix" || !target.is_in(&wanted))
         });
         let unknown_route = unknown_route.map(|it| it.entry.origin(self.shows_authors));
-        self.undo_without_history(lost);
+        let inexact = self.undo_without_history(lost);
+        let mut assumed = self.assume_worst_case(&inexact);
 
         // A grant that the set has too explains no difference between the set and its result.
         let policy = self.current.policy();
@@ -196,48 +212,12 @@ impl Merge {
             is_deny(&it.target) || it.target.is_in(&wanted) != it.target.is_in(&self.current)
         });
         let without_rules = TenantState { policy: Some(Arc::new(Policy::empty())), ..wanted };
-        self.undo_in_steps(edits, |edit, tenant| edit.target.copy(&without_rules, tenant));
+        if !edits.is_empty() {
+            self.undo_in_steps(edits, |edit, tenant| edit.target.copy(&without_rules, tenant));
+            assumed.extend(self.assume_worst_case(&inexact));
+        }
+        self.baselines.extend(assumed);
         unknown_route
-    }
-
-    fn undo_without_history(&mut self, edits: Vec<Edit>) {
-        let select = |is_selected: &dyn Fn(&Edit) -> bool| {
-            Vec::from_iter(edits.iter().filter(|it| is_selected(it)).cloned())
-        };
-        // Version 0.4 stored no versions, and its outdated files must keep working. Their own version stands in.
-        let has_stand_in = |it: &Edit| {
-            it.target.has_versions()
-                && it.entry.former.is_none()
-                && it.treatment == Treatment::Withheld
-                && it.target.is_in(&self.wanted)
-        };
-        let copied = select(&|it| it.treatment != Treatment::Widened);
-        let unknown = select(&|it| !it.entry.has_all_versions() && !has_stand_in(it));
-        let recorded = select(&|it| self.has_restricting_version(it));
-
-        // The set's version explains the access that only a command gave.
-        let wanted = self.wanted.clone();
-        self.undo_in_steps(copied, |edit, tenant| edit.target.copy(&wanted, tenant));
-        self.undo_in_steps(recorded, |Edit { entry, target, .. }, tenant| {
-            let policy = Arc::make_mut(tenant.policy.get_or_insert_default());
-            entry.former_versions().for_each(|version| add_version(target, version, policy));
-        });
-
-        let known = self.baselines.len();
-        let worst_case =
-            WorstCase { current: &self.current.clone(), result: &self.result.policy() };
-        self.undo_in_steps(unknown, |edit, tenant| {
-            worst_case.add(&edit.target, &edit.entry, tenant)
-        });
-        self.baselines.iter_mut().skip(known).for_each(|it| it.is_assumed = true);
-    }
-
-    fn has_restricting_version(&self, Edit { entry, target, .. }: &Edit) -> bool {
-        entry.former_versions().any(|version| {
-            let EditTarget::Rule(name) = target else { return true };
-            let earlier = target.with_version(version, &self.current.policy());
-            !self.is_harmless_deletion(&earlier, name, version.created_by_command)
-        })
     }
 
     fn is_harmless_deletion(&self, earlier: &Policy, name: &str, is_by_command: bool) -> bool {
@@ -271,10 +251,9 @@ impl Merge {
                 .is_none_or(|old| !wanted.rules.values().any(|new| is_successor(old, new)))
     }
 
-    fn undo_in_steps(&mut self, mut edits: Vec<Edit>, undo: impl Fn(&Edit, &mut TenantState)) {
-        edits.sort_by_key(|it| it.entry.seq);
-        for step in edits.rchunks(edits.len().div_ceil(STEPS_MAX).max(1)) {
-            self.undo(step, &undo);
+    fn undo_in_steps(&mut self, edits: Vec<Edit>, undo: impl Fn(&Edit, &mut TenantState)) {
+        for step in steps(edits, STEPS_MAX) {
+            self.undo(&step, &undo);
         }
     }
 
@@ -286,9 +265,14 @@ impl Merge {
         if edits.iter().any(|it| it.entry.command != first.command) {
             origin += ", or a later one";
         }
-        let is_assumed = self.baselines.last().is_some_and(|it| it.is_assumed);
-        self.baselines.push(Baseline { tenant, origin, is_assumed });
+        self.baselines.push(Baseline { tenant, origin, is_assumed: false });
     }
+}
+
+/// Splits the edits into at most `count` lists, newest first.
+fn steps(mut edits: Vec<Edit>, count: usize) -> Vec<Vec<Edit>> {
+    edits.sort_by_key(|it| it.entry.seq);
+    edits.rchunks(edits.len().div_ceil(count).max(1)).map(<[Edit]>::to_vec).collect()
 }
 
 /// Returns true if the rule allows everything, like the default rule.
