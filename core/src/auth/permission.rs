@@ -68,7 +68,7 @@ impl Permission {
             Self::FlowsRead => "view recorded traffic",
             Self::NodesSupport => "approve, disable or edit machines",
             Self::UsersSupport => {
-                "disable users, reset their credentials or extend their machines' keys"
+                "edit or log out users, reset their credentials or extend their machines' keys"
             }
         }
     }

@@ -44,7 +44,8 @@ pub(super) fn concerned_edits(lookup: Lookup<'_>, input: &MergeInput<'_>) -> Vec
     let outlook = Outlook::new(lookup, input.wanted);
     let stated =
         input.reviewed.basis.iter().flat_map(|it| &it.acknowledged).flat_map(|it| &it.items);
-    let mut keys = BTreeSet::from_iter(stated.filter_map(EntryKey::from_reference));
+    let stated = BTreeSet::from_iter(stated.filter_map(EntryKey::from_reference));
+    let mut keys = stated.clone();
     let written = BTreeSet::from_iter(input.reviewed.items.iter().map(|it| (&it.kind, &it.id)));
     let mut subnets = Vec::new();
     let mut treatments = BTreeMap::new();
@@ -80,7 +81,12 @@ pub(super) fn concerned_edits(lookup: Lookup<'_>, input: &MergeInput<'_>) -> Vec
 
     let is_kept = |it: &&Arc<Entry>| !it.is_acknowledged && !input.named.contains(&it.seq.0);
     let edits = ledger.iter().filter(is_kept).filter_map(|entry| {
-        let treatment = treatments.get(&entry.key.subject).copied().unwrap_or(Treatment::Accepted);
+        let treatment = match treatments.get(&entry.key.subject) {
+            // The set has this edit, and lacks another one of the same setting.
+            Some(Treatment::Withheld) if stated.contains(&entry.key) => Treatment::Accepted,
+            Some(treatment) => *treatment,
+            None => Treatment::Accepted,
+        };
         let edit = Edit { treatment, ..Edit::of(entry, lookup)? };
         (treatment != Treatment::Overruled).then_some(edit)
     });

@@ -3,7 +3,7 @@
 //! A copy validates nothing, and maintains only what the analysis reads. Its result must never be stored.
 
 use crate::id::{GroupId, NodeId, UserId};
-use crate::policy::rule::{Policy, Rule};
+use crate::policy::rule::{Effect, Policy, Rule};
 use crate::policy::selector::Term;
 use crate::policy::ssh_rule::SshRule;
 use crate::settings::address_moves::is_address_field;
@@ -71,6 +71,11 @@ impl EditTarget {
         }
     }
 
+    pub fn is_deny_in(&self, policy: &Policy) -> bool {
+        let Self::Rule(name) = self else { return false };
+        rule_named(policy, name).is_some_and(|it| it.effect == Effect::Deny)
+    }
+
     /// Returns true for a tag or a member whose [`Self::toggle`] may give access under this policy.
     pub fn is_restricting_member(&self, tenant: &TenantState, policy: &Policy) -> bool {
         let term = match self {
@@ -85,7 +90,7 @@ impl EditTarget {
         self.set_member(!self.is_in(tenant), tenant);
     }
 
-    fn set_member(&self, is_member: bool, tenant: &mut TenantState) {
+    pub fn set_member(&self, is_member: bool, tenant: &mut TenantState) {
         if let Self::Tag(node, tag) = self
             && let Some(node) = tenant.nodes.get_mut(node).map(Arc::make_mut)
         {

@@ -165,7 +165,14 @@ fn an_indirect_edit_undoes_the_restriction_of_neither_side() {
         "r allow tcp from any to any; service admin 22,3389; no deny admin from node:tv to any";
     const TWO: &str = "one allow 1 from tag:a to any; two allow 2 from tag:a to any";
     // The first file, the commands, the commit, and the refused access.
-    let rows: [(&str, &[&str], &str, &str); 35] = [
+    let rows: [(&str, &[&str], &str, &str); 37] = [
+        (OPEN, &[DENY, "no deny admin from node:tv to node:web>", DENY], "22,3389>22", "tcp/3389"),
+        (
+            GROUP,
+            &["ops tv>ops printer", "old allow 22 from group:ops to node:web; group ops printer>"],
+            "old>new & ops>sre",
+            "tcp/22",
+        ),
         (
             GROUP,
             &["old allow 22 from group:ops to node:web; group ops tv>"],
@@ -366,7 +373,13 @@ fn the_ledger_explains_some_edits_without_history() {
     const EXTENDED: &[&str] = &["22,80>80 & tag:a>tag:a,tag:b"];
     const SSH: &str = "old as root,deploy from node:tv to node:web";
     // The first file, the commands, the commit, and whether it is refused.
-    let rows: [(&str, &[&str], &str, bool); 13] = [
+    let rows: [(&str, &[&str], &str, bool); 14] = [
+        (
+            "r allow 22,80 from tag:a,tag:b to any",
+            &["22,>", ",tag:b>"],
+            "22,> & +split allow 22 from tag:a to any",
+            true,
+        ),
         (RULE, &["old allow 22,80 from tag:a to any>"], UNRELATED, false),
         (RULE, &["22,80>80"], "+tls allow 443 from tag:a to any", false),
         (OPEN, DENY, UNRELATED, false),

@@ -14,7 +14,7 @@ mod trimmed;
 use crate::id::{Seq, TenantId};
 use crate::machine::Context;
 use crate::meta::Meta;
-use crate::policy::rule::{DEFAULT_RULE, Effect, Policy, Rule};
+use crate::policy::rule::{DEFAULT_RULE, Policy, Rule};
 use crate::policy::selector::Term;
 use crate::rejection::Rejection;
 use crate::settings::concerned_edits::{Edit, concerned_edits};
@@ -189,6 +189,12 @@ impl Merge {
             earlier.groups.iter().filter(|(id, _)| !self.current.groups.contains_key(*id));
         for (id, group) in deleted {
             tenant.groups.insert(*id, group.clone());
+            // Commands may have removed members before that.
+            let edits = earlier.ledger.edits_of(&Setting::new("group", &group.name));
+            let keys = edits.filter(|it| !it.is_acknowledged).map(|it| &it.key);
+            for member in keys.filter_map(|it| it.detail.strip_prefix('/')?.parse().ok()) {
+                EditTarget::Member(*id, member).set_member(true, tenant);
+            }
         }
     }
 
@@ -206,10 +212,10 @@ impl Merge {
 
         // A grant that the set has too explains no difference between the set and its result.
         let policy = self.current.policy();
-        let is_deny = |target: &EditTarget| matches!(target, EditTarget::Rule(name) if rule_named(&policy, name).is_some_and(|it| it.effect == Effect::Deny));
         let mut edits = std::mem::take(&mut self.undone_last);
         edits.retain(|it| {
-            is_deny(&it.target) || it.target.is_in(&wanted) != it.target.is_in(&self.current)
+            it.target.is_deny_in(&policy)
+                || it.target.is_in(&wanted) != it.target.is_in(&self.current)
         });
         let without_rules = TenantState { policy: Some(Arc::new(Policy::empty())), ..wanted };
         if !edits.is_empty() {

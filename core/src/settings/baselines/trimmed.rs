@@ -19,6 +19,13 @@ const INEXACT_STEPS_MAX: usize = 3;
 impl Merge {
     /// Returns the edits that may have removed more access than the added baselines show.
     pub(super) fn undo_without_history(&mut self, mut edits: Vec<Edit>) -> Vec<Edit> {
+        // A command may have created such a deny rule. No stored version shows the policy without it.
+        let policy = self.current.policy();
+        let denies = edits
+            .iter()
+            .filter(|it| it.entry.key.detail.is_empty() && it.target.is_deny_in(&policy));
+        self.undone_last.extend(denies.filter(|it| it.entry.has_all_versions()).cloned());
+
         edits.retain(|it| !self.is_abandoned_in_ledger(it));
         let versions = edits.iter().flat_map(|it| it.entry.former_versions());
         let events = BTreeSet::from_iter(versions.map(|it| it.seq));

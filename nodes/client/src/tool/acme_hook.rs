@@ -22,7 +22,8 @@ Your ACME client calls this command to publish a DNS-01 challenge. Use it as cer
 --manual-auth-hook, or call it from the script of lego's DNS provider `exec`.
 Run the ACME client as root. The command prints nothing on success.
 
-First, an administrator must point the certificate's name at this machine, here `web`:
+The certificate's name must be in the tenant's public DNS zone. An administrator first points
+that name at this machine, here `web`:
   cvlanctl name add wiki.vpn.example.net --to web
 
 A challenge expires after 10 minutes, so you need no cleanup hook.")]
