@@ -9,8 +9,10 @@ import type { Actor } from "./log";
 import type { AppIdentity, DeviceConfig } from "./node";
 import type {
   PolicyAutoApprovers,
+  PolicyRule,
   PolicyRuleAdded,
   PolicyService,
+  PolicySshRule,
   PolicySshRules,
   PolicySubnets,
   PolicyTagOwners,
@@ -625,4 +627,24 @@ export interface SavedLedgerEntry {
   values: string[];
   config?: DeviceConfig | undefined;
   outline: string;
+  former?: FormerVersions | undefined;
+}
+
+/** The versions of a rule, service or subnet that commands have replaced or deleted. */
+export interface FormerVersions {
+  items: FormerVersion[];
+  /** Further versions exceeded the size limit, or were replaced below feature level 11. */
+  truncated: boolean;
+}
+
+export interface FormerVersion {
+  rule?: PolicyRule | undefined;
+  sshRule?:
+    | PolicySshRule
+    | undefined;
+  /** The ports of a service, or the prefixes of a subnet. */
+  values: string[];
+  createdByCommand: boolean;
+  /** The event that replaced this version. */
+  seq: string;
 }
