@@ -184,6 +184,7 @@ enum LogSub {
 Run it on the data directory of a stopped controller:
   cvlan-api log verify --data-dir /var/lib/cvlan-api \\
     --keys voters.keys --held held.note
+voters.keys has the controllers' public keys, from `cvlanctl log keys -o name`.
 A note is the log's length and root hash, with the voters' signatures.
 With --keys, the log must match the newest note in DATA/notes that a majority has signed.
 With --held, it must also match each note that you saved (`cvlanctl log note`).
