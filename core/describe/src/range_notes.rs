@@ -300,8 +300,8 @@ impl RangeChange<'_> {
             let version = &vrouter.joined.as_ref()?.version;
             SINGLE_DNS_VERSIONS.iter().any(|it| version.starts_with(it)).then(|| {
                 let detail = format!(
-                    "vrouter {} runs {version}, so devices cannot resolve DNS names until they \
-                     get new WireGuard files; upgrade the vrouter first",
+                    "vrouter {} runs {version}, so after this change its devices cannot resolve DNS \
+                     names until they get new WireGuard files; to avoid that, upgrade the vrouter first",
                     vrouter.name
                 );
                 self.about_cvlan(VROUTER_OUTDATED, detail)

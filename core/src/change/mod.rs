@@ -29,7 +29,7 @@ pub use crate::nouns::change::{ChangeCommand, Origin};
 pub use crate::state::pending_change::{CONFIRM_WITHIN_MAX_S, PENDING_CHANGES_MAX, PendingChange};
 pub(crate) use decide::decide;
 pub use decide::needs_each_revocation;
-pub use ledger_replay::LedgerReplay;
+pub use ledger_replay::{LedgerGap, LedgerReplay};
 pub use pending::{
     PENDING_ITEMS_MAX, changes_of, check_confirm_within, pending_change_unknown,
     rollback_impossible, states_after_rollback,

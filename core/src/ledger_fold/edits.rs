@@ -285,12 +285,14 @@ impl Observer<'_> {
                     self.replace(setting.whole());
                     self.replace(Setting::route(router, route.subnet()).whole());
                 }
+                self.store_former_route(route);
             }
             Kind::Deleted(e) => {
                 let route = tenant.routes.get(&RouteId::of(&e.route_id));
                 let Some(route) = route.filter(|it| !it.awaits_approval) else { return };
                 self.overwrite_if_file(&setting_of(route));
                 self.replace(setting_of(route).whole());
+                self.store_former_route(route);
             }
         }
     }
@@ -369,10 +371,12 @@ impl Observer<'_> {
         if change.tag_owners.is_some() {
             let old = lists("owners", &before.tag_owners);
             self.edit_parts("tag_owners", old, lists("owners", &after.tag_owners));
+            self.store_former_definitions("tag_owners", &before.tag_owners);
         }
         if change.auto_approvers.is_some() {
             let old = lists("approvers", &before.auto_approvers);
             self.edit_parts("auto_approvers", old, lists("approvers", &after.auto_approvers));
+            self.store_former_definitions("auto_approvers", &before.auto_approvers);
         }
         let routers = [("routers", before.routers != after.routers)];
         self.replace_fields(&Setting::new("policy", "policy"), &routers);

@@ -1,10 +1,14 @@
-//! Stores with each edit of the policy the version that it replaced, because the log does not retain that for ever.
+//! Stores with each edit the version that it replaced, because the log does not retain that for ever.
+//!
+//! A *legacy* edit precedes feature level 11. It gets its versions from a replay, if the log still has it.
 
 use super::Observer;
 use crate::event::LEVEL_11;
 use crate::policy::rule::Rule;
 use crate::policy::selector::Term;
 use crate::policy::ssh_rule::SshRule;
+use crate::settings::is_address_field;
+use crate::state::Route;
 use crate::state::ledger::{Entry, EntryKey, Setting};
 use cvlan_proto::{Message as _, v1};
 use std::collections::BTreeMap;
@@ -12,18 +16,72 @@ use std::collections::BTreeMap;
 /// Maximum encoded size of one entry's versions.
 const FORMER_BYTES_MAX: usize = 4_096;
 
+/// The kinds of setting whose versions are stored.
+const STORED_KINDS: [&str; 7] =
+    ["rule", "ssh_rule", "service", "subnet", "tag_owners", "auto_approvers", "route"];
+
+impl Entry {
+    pub(crate) fn former_versions(&self) -> impl Iterator<Item = &v1::FormerVersion> {
+        self.former.iter().flat_map(|it| &it.items)
+    }
+
+    /// Returns true if a command has created the setting, which replaced nothing.
+    pub(crate) fn is_creation(&self) -> bool {
+        self.key.detail.is_empty() && !self.values.is_empty()
+    }
+
+    pub(crate) fn has_all_versions(&self) -> bool {
+        self.is_creation() || self.former.as_ref().is_some_and(|it| !it.truncated)
+    }
+
+    pub(crate) fn has_legacy_edit(&self) -> bool {
+        !self.is_creation() && self.former.as_ref().is_none_or(|it| it.has_legacy_edit)
+    }
+
+    pub(crate) fn awaits_replay(&self) -> bool {
+        Setting::parts_of(&self.key).is_some_and(|(kind, _)| STORED_KINDS.contains(&kind))
+            && self.has_legacy_edit()
+            && self.former.as_ref().is_none_or(|it| !it.replayed)
+    }
+
+    /// `replayed` is this entry in a replay that has stored versions from its start.
+    pub(crate) fn with_versions_of(&self, replayed: Option<&Self>) -> Self {
+        let source = replayed.filter(|it| it.seq == self.seq && !it.is_creation()).unwrap_or(self);
+        let former =
+            v1::FormerVersions { has_legacy_edit: true, replayed: true, ..source.versions() };
+        Self { former: Some(Box::new(former)), ..self.clone() }
+    }
+
+    fn versions(&self) -> v1::FormerVersions {
+        v1::FormerVersions {
+            truncated: !self.has_all_versions(),
+            has_legacy_edit: self.has_legacy_edit(),
+            ..self.former.as_deref().cloned().unwrap_or_default()
+        }
+    }
+}
+
 impl Observer<'_> {
-    /// The versions with which a new edit starts. They are incomplete after an edit below level 11.
+    /// The versions with which a new edit starts; `None` if no plan asks for them.
     pub(super) fn inherited_versions(&self, key: &EntryKey) -> Option<Box<v1::FormerVersions>> {
         let (kind, _) = Setting::parts_of(key)?;
-        if self.level < LEVEL_11 || !["rule", "ssh_rule", "service", "subnet"].contains(&kind) {
+        // `settings/widening.rs` stands in for these.
+        let is_widened = kind == "policy" || kind == "node" && is_address_field(&key.detail);
+        if self.level < LEVEL_11 || !is_widened && !STORED_KINDS.contains(&kind) {
             return None;
         }
-        let Some(earlier) = self.ledger.edit(key) else { return Some(Box::default()) };
-        // A creation replaced nothing.
-        let is_creation = key.detail.is_empty() && !earlier.values.is_empty();
-        let unrecorded = || v1::FormerVersions { items: Vec::new(), truncated: !is_creation };
-        Some(earlier.former.clone().unwrap_or_else(|| Box::new(unrecorded())))
+        let mut former = self.ledger.edit(key).map(|it| it.versions()).unwrap_or_default();
+        if is_widened {
+            omit_version(&mut former);
+        }
+        Some(Box::new(former))
+    }
+
+    pub(super) fn store_former_route(&mut self, route: &Route) {
+        self.store_version(&Setting::route(route.via, route.subnet()), || v1::FormerVersion {
+            route: Some(v1::SavedRoute { description: String::new(), ..route.to_row() }),
+            ..Default::default()
+        });
     }
 
     pub(super) fn store_former_rule(&mut self, rule: &Rule) {
@@ -63,9 +121,15 @@ impl Observer<'_> {
                 v1::FormerVersion { created_by_command, seq: self.event.seq, ..version() };
             match former.encoded_len() + version.encoded_len() <= FORMER_BYTES_MAX {
                 true => former.items.push(version),
-                false => former.truncated = true,
+                false => omit_version(former),
             }
             self.insert(entry);
         }
     }
+}
+
+/// The newest edit is then unknown too, so an older one excuses no doubt.
+fn omit_version(former: &mut v1::FormerVersions) {
+    former.truncated = true;
+    former.has_legacy_edit = false;
 }

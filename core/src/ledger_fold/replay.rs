@@ -47,7 +47,17 @@ pub(crate) fn complete_ledger(ledger: &mut Ledger, entries: Vec<Entry>, is_last:
     for entry in ledger.clone().iter().filter(|it| edit_of(&it.key).is_some()) {
         ledger.remove(&entry.key);
     }
-    entries.into_iter().for_each(|entry| ledger.insert(entry));
+    for entry in entries {
+        // A replay for versions passes the completion of level 10, which lacks the versions that it has found.
+        let richer = ledger.get(&entry.key).filter(|it| {
+            it.seq == entry.seq
+                && entry.awaits_replay()
+                && (entry.former.is_none()
+                    || it.former_versions().count() > entry.former_versions().count())
+        });
+        let former = richer.map_or(&entry.former, |it| &it.former).clone();
+        ledger.insert(Entry { former, ..entry });
+    }
     ledger.complete_after.get_or_insert_default();
     ledger.is_complete = is_last;
 }

@@ -108,9 +108,14 @@ impl EditTarget {
         }
     }
 
-    /// Returns true if the ledger stores the versions that edits replace.
-    pub fn has_versions(&self) -> bool {
-        matches!(self, Self::Rule(_) | Self::SshRule(_) | Self::Service(_) | Self::Subnet(_))
+    /// Puts a version from the ledger in place of the current one.
+    pub fn restore(&self, version: &v1::FormerVersion, tenant: &mut TenantState) {
+        if let Self::Route(router, subnet) = self {
+            let earlier =
+                version.route.clone().and_then(|it| Route::from_row(tenant.record.id, it).ok());
+            return replace_route(tenant, *router, subnet, earlier.map(Arc::new).as_ref());
+        }
+        tenant.policy = Some(Arc::new(self.with_version(version, &tenant.policy())));
     }
 
     /// Returns the policy with a version from the ledger in place of the current one.
@@ -159,18 +164,7 @@ impl EditTarget {
             Self::Subnet(name) => copy_definition(name, &old.subnets, &mut policy.subnets),
             Self::Routers => policy.routers = old.routers,
             Self::Route(router, subnet) => {
-                let earlier = route(source, *router, subnet);
-                let ids = route(tenant, *router, subnet).into_iter().chain(earlier).map(|it| it.id);
-                for id in Vec::from_iter(ids) {
-                    let Some(it) = tenant.routes.remove(&id) else { continue };
-                    tenant.route_prefixes.remove(&(it.cvlan, it.prefix, it.created));
-                    tenant.route_machines.remove(&(it.via, id));
-                }
-                if let Some(it) = earlier {
-                    tenant.routes.insert(it.id, it.clone());
-                    tenant.route_prefixes.insert((it.cvlan, it.prefix, it.created), it.id);
-                    tenant.route_machines.insert((it.via, it.id), true);
-                }
+                replace_route(tenant, *router, subnet, route(source, *router, subnet));
             }
             Self::Addresses(id) => {
                 if let Some((node, old)) =
@@ -195,6 +189,25 @@ pub(super) fn route<'t>(
     subnet: &IpNet,
 ) -> Option<&'t Arc<Route>> {
     tenant.routes_via(router).map(|(route, _)| route).find(|it| it.subnet() == *subnet)
+}
+
+fn replace_route(
+    tenant: &mut TenantState,
+    router: NodeId,
+    subnet: &IpNet,
+    earlier: Option<&Arc<Route>>,
+) {
+    let ids = route(tenant, router, subnet).into_iter().chain(earlier).map(|it| it.id);
+    for id in Vec::from_iter(ids) {
+        let Some(it) = tenant.routes.remove(&id) else { continue };
+        tenant.route_prefixes.remove(&(it.cvlan, it.prefix, it.created));
+        tenant.route_machines.remove(&(it.via, id));
+    }
+    if let Some(it) = earlier {
+        tenant.routes.insert(it.id, it.clone());
+        tenant.route_prefixes.insert((it.cvlan, it.prefix, it.created), it.id);
+        tenant.route_machines.insert((it.via, it.id), true);
+    }
 }
 
 /// A definition is never removed, because rules may still name it.

@@ -14,6 +14,7 @@ mod diff;
 
 #[cfg(test)]
 mod dns_tests;
+mod doubt;
 mod edit_target;
 mod execute;
 mod fields;
@@ -42,8 +43,10 @@ mod write;
 pub(crate) use address_moves::is_address_field;
 pub use address_rules::address_notes;
 pub(crate) use address_rules::{adapt_to_kept_addresses, check_range_rules, escaping_nodes};
+pub(crate) use baselines::{Certainty, Suspect, Unknowns};
 pub use baselines::{Merge, MergeInput};
 pub use diff::{diff, diff_events, diff_first_nodes};
+pub use doubt::Doubt;
 pub use execute::{CHANGES_MAX, execute};
 pub use fields::{Action, ResourceKind};
 pub use lost::{LostRestrictions, revived_tokens};

@@ -8,17 +8,19 @@
 
 use crate::id::Seq;
 use crate::rejection::Rejection;
+use crate::settings::baselines::entry_before;
+use crate::settings::doubt::Doubt;
 use crate::settings::edit_target::EditTarget;
 use crate::settings::fields::{Action, Fields, ResourceKind, subtract};
 use crate::settings::grants::Outlook;
 use crate::settings::policy_parts::policy_parts;
 use crate::settings::resource::Lookup;
 use crate::settings::step::label;
-use crate::state::TenantState;
-use crate::state::ledger::Setting;
+use crate::state::ledger::{Entry, Setting};
 use cvlan_base::policy::port::Ports;
 use cvlan_proto::v1::ResourceChange;
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 #[derive(Clone, Debug)]
 pub struct Surplus {
@@ -34,8 +36,8 @@ pub struct Surplus {
     origin: String,
     /// The events of the commands that have edited the resource.
     pub edits: Vec<Seq>,
-    /// The edits whose earlier version was read.
-    compared: BTreeSet<Seq>,
+    /// The edits whose earlier versions are still unknown.
+    unknown: Vec<Arc<Entry>>,
 }
 
 impl Surplus {
@@ -70,7 +72,9 @@ impl Surplus {
             let alone = ResourceChange { fields: vec![field.clone()], ..item.clone() };
             takes_access(outlook.lookup, &alone)
         });
-        let mut surplus = Self {
+        let edits = outlook.lookup.tenant.ledger.edits_of(&setting);
+        let unknown = edits.filter(|it| !it.is_acknowledged && !it.has_all_versions());
+        let surplus = Self {
             kind,
             item: item.clone(),
             wanted: (item.action != Action::Delete.as_str()).then_some(fields),
@@ -78,27 +82,33 @@ impl Surplus {
             wider_fields: wider.map(|it| it.field.clone()).collect(),
             origin,
             edits: edits_of(outlook.lookup, &setting),
-            compared: BTreeSet::new(),
+            unknown: unknown.cloned().collect(),
             setting,
         };
         (!surplus.is_explained_by_ledger(outlook.lookup)).then_some(surplus)
     }
 
     /// Like [`Self::is_explained_before`], for the versions that need no log.
-    fn is_explained_by_ledger(&mut self, lookup: Lookup<'_>) -> bool {
+    fn is_explained_by_ledger(&self, lookup: Lookup<'_>) -> bool {
         if self.wanted.is_none() {
             // A command has created the resource, or moved the route to this router.
             let edit = lookup.tenant.ledger.edit(&self.setting.whole());
             return edit
                 .is_some_and(|it| !it.values.is_empty() || self.kind == ResourceKind::Route);
         }
-        let Some(target) = EditTarget::of(&self.setting.whole(), lookup) else { return false };
+        let target = EditTarget::of(&self.setting.whole(), lookup);
         let edits = lookup.tenant.ledger.edits_of(&self.setting).filter(|it| !it.is_acknowledged);
-        let edits = Vec::from_iter(edits);
-        self.compared.extend(edits.iter().filter(|it| it.has_all_versions()).map(|it| it.seq));
-        edits.iter().flat_map(|it| it.former_versions()).any(|version| {
-            let policy = Some(target.with_version(version, &lookup.tenant.policy()).into());
-            let tenant = TenantState { policy, ..lookup.tenant.clone() };
+        edits.flat_map(|it| it.former_versions()).any(|version| {
+            let Some(target) = &target else {
+                // Tag owners and approvers are one list, whose entries only give access.
+                return self
+                    .item
+                    .fields
+                    .iter()
+                    .all(|it| subtract(&version.values, &it.after).is_empty());
+            };
+            let mut tenant = lookup.tenant.clone();
+            target.restore(version, &mut tenant);
             self.is_explained_by(Lookup { tenant: &tenant, ..lookup })
         })
     }
@@ -108,8 +118,10 @@ impl Surplus {
         if !self.edits.contains(&edit) {
             return false;
         }
-        self.compared.insert(edit);
         // A ledger has only the last edit of a field.
+        let read = Vec::from_iter(self.unknown.extract_if(.., |it| it.seq == edit));
+        let older = read.iter().filter_map(|it| entry_before(it, edit, earlier.tenant));
+        self.unknown.extend(older.filter(|it| !it.has_all_versions()));
         self.edits.extend(edits_of(earlier, &self.setting));
         self.is_explained_by(earlier)
     }
@@ -144,22 +156,27 @@ impl Surplus {
         }
     }
 
-    pub fn refusal(&self) -> Rejection {
-        let cause = match self.edits.iter().all(|it| self.compared.contains(it)) {
-            true => "That version still allows other access that your change removes",
-            false => {
-                "That version allows access that your change does not. The controller cannot \
-                 check where this access came from, because the command is too old"
-            }
-        };
-        let detail = format!(
+    /// The result if no version has explained the surplus: a refusal, or a doubt if an unknown version might.
+    pub fn conclude(&self) -> Result<Doubt, Rejection> {
+        let kept = format!(
             "{}: an earlier command ({}) restricted this setting, so --keep-restrictions keeps the \
-             command's version. {cause}. Nothing was applied. Copy the command's edit into your \
-             file, or omit --keep-restrictions once to overwrite the edit",
+             command's version",
             label(&self.item),
             self.origin
         );
-        Rejection::conflict("change_conflict", detail)
+        let remedy = "Copy the command's edit into your file, or omit --keep-restrictions once to overwrite the edit";
+        if self.unknown.is_empty() {
+            let detail = format!(
+                "{kept}. That version still allows other access that your change removes. Nothing \
+                 was applied. {remedy}"
+            );
+            return Err(Rejection::conflict("change_conflict", detail));
+        }
+        let finding = format!(
+            "{kept}. That version allows access that your change does not. The command may have \
+             given that access, but is too old to check"
+        );
+        Ok(Doubt { finding, remedy, is_legacy: self.unknown.iter().any(|it| it.has_legacy_edit()) })
     }
 }
 

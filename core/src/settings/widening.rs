@@ -30,6 +30,8 @@ fn is_deleted_group(term: &Term, tenant: &TenantState) -> bool {
 /// Assumes the widest earlier version of settings.
 pub(super) struct WorstCase<'w> {
     pub current: &'w TenantState,
+    /// It supplies the routes that commands have deleted.
+    pub wanted: &'w TenantState,
     /// Only the SSH accounts of this policy can be gained, so they stand for all accounts.
     pub result: &'w Policy,
 }
@@ -37,7 +39,7 @@ pub(super) struct WorstCase<'w> {
 impl WorstCase<'_> {
     pub fn add(&self, target: &EditTarget, edit: &Entry, tenant: &mut TenantState) {
         let policy = Arc::make_mut(tenant.policy.get_or_insert_default());
-        if edit.has_all_versions() {
+        if edit.has_all_versions() && !matches!(target, EditTarget::Route(..)) {
             return edit.former_versions().for_each(|it| self.add_version(target, it, policy));
         }
         match target {
@@ -65,6 +67,9 @@ impl WorstCase<'_> {
             }
             EditTarget::Addresses(node) => match_any_address(policy, *node),
             EditTarget::Route(router, subnet) if edit.key.detail != "masquerade" => {
+                if !target.is_in(tenant) {
+                    target.copy(self.wanted, tenant);
+                }
                 let id = route(tenant, *router, subnet).map(|it| it.id);
                 if let Some(route) = id.and_then(|it| tenant.routes.get_mut(&it)) {
                     Arc::make_mut(route).inbound = true;

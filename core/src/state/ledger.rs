@@ -207,7 +207,7 @@ pub struct Entry {
     pub values: Vec<String>,
     /// The last WireGuard file of a deleted device whose key had been replaced.
     pub config: Option<Box<v1::DeviceConfig>>,
-    /// What the edits of a rule, service or subnet have replaced. `None` below feature level 11.
+    /// What the edits of this field have replaced: see `ledger_fold/former_versions.rs`.
     pub former: Option<Box<v1::FormerVersions>>,
 }
 
@@ -241,14 +241,6 @@ impl Entry {
 
     pub fn is_revocation(&self) -> bool {
         self.key.kind.is_revocation()
-    }
-
-    pub(crate) fn former_versions(&self) -> impl Iterator<Item = &v1::FormerVersion> {
-        self.former.iter().flat_map(|it| &it.items)
-    }
-
-    pub(crate) fn has_all_versions(&self) -> bool {
-        self.former.as_ref().is_some_and(|it| !it.truncated)
     }
 
     /// `event 12 by ann, reason: stolen`. Authors and reasons are for callers who may list users.

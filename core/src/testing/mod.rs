@@ -10,12 +10,12 @@ pub mod own;
 pub mod policy;
 pub mod provider;
 
+use crate::change::{LedgerGap, LedgerReplay};
 use crate::cvlan::CvlanCommand;
 use crate::generator::Generator;
 use crate::id::{CvlanId, Epoch, KeyId, NodeId, Seq, TenantId, TokenId, UserId, VRouterId};
 use crate::machine::{Context, StateMachine as _, SystemFact};
 use crate::node::{Device, MachineInfo, NodeCommand, Register};
-use crate::rules::LedgerReplay;
 use crate::sync::self_delta::apply_self_delta;
 use crate::system::SystemCommand;
 use crate::tenant::{SigningKey, TenantCommand};
@@ -129,15 +129,22 @@ impl World {
         self.level = Rules::LEVEL;
     }
 
-    fn replay(&self) -> LedgerReplay {
-        let mut replay = LedgerReplay::new(State::default());
+    fn replay(&self, gap: LedgerGap) -> LedgerReplay {
+        let mut replay = LedgerReplay::new(State::default(), gap);
         self.events.iter().for_each(|event| replay.apply(event));
         replay
     }
 
     /// Does what the leader does after the level has risen.
     pub fn complete_ledgers(&mut self) {
-        let replay = self.replay();
+        self.fill_gap(LedgerGap::Entries);
+        if self.level >= LedgerGap::Versions.level() {
+            self.fill_gap(LedgerGap::Versions);
+        }
+    }
+
+    fn fill_gap(&mut self, gap: LedgerGap) {
+        let replay = self.replay(gap);
         for id in Vec::from_iter(self.state.tenants.keys().copied()) {
             while let Some(command) = replay.next_command(&self.state, id) {
                 assert_eq!(self.ok(command).len(), 1);
@@ -149,7 +156,7 @@ impl World {
     pub fn planning_state(&self, tenant: TenantId) -> State {
         match self.state.tenants[&tenant].has_complete_ledger() {
             true => self.state.clone(),
-            false => self.replay().complete(&self.state, tenant),
+            false => self.replay(LedgerGap::Entries).complete(&self.state, tenant),
         }
     }
 

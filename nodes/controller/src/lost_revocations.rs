@@ -1,6 +1,7 @@
 //! `cvlan-api restore --newer`: lists the revocations that followed a backup. The file is not verified, and changes nothing.
 
 use anyhow::{Context as _, anyhow, ensure};
+use cvlan_core::change::LedgerGap;
 use cvlan_core::log::export::{FORMAT, MAGIC};
 use cvlan_core::log::records::Splitter;
 use cvlan_core::machine::StateMachine as _;
@@ -31,7 +32,7 @@ pub fn check_readable(path: &Path) -> anyhow::Result<()> {
 
 /// Returns the lines to print. `backup` is the state after event `backup_seq`.
 pub fn list(path: &Path, backup: State, backup_seq: u64) -> anyhow::Result<Vec<String>> {
-    let mut replay = LedgerReplay::new(backup.clone());
+    let mut replay = LedgerReplay::new(backup.clone(), LedgerGap::Entries);
     let mut revocations = BTreeSet::new();
     let Extent { last, missing } = read_later(path, backup_seq, &mut |event| {
         revocations.extend(disabling_of_deleted_user(replay.state(), event));

@@ -18,6 +18,7 @@ const REVOCATION_KEPT: &str = "revocation_kept";
 const REVOCATION_UNDONE: &str = "revocation_undone";
 const RESTRICTION_KEPT: &str = "restriction_kept";
 const RESTRICTION_UNDONE: &str = "restriction_undone";
+const RESTRICTION_UNCHECKED: &str = "restriction_unchecked";
 
 /// The notes that are listed apart, each code with its heading.
 const HEADINGS: [(&str, &str); 4] = [
@@ -38,6 +39,9 @@ pub struct Safeguards {
     /// turned flow logs on or off
     #[arg(long)]
     keep_restrictions: bool,
+    /// Fail instead of warning if a manual edit from before version 0.5 is too old to check
+    #[arg(long, requires = "keep_restrictions")]
+    refuse_unchecked: bool,
     /// Fail if more than N pairs of nodes gain access
     #[arg(long, value_name = "N")]
     pub max_gained: Option<u64>,
@@ -51,6 +55,10 @@ impl Safeguards {
 
     pub fn keep_restrictions(self) -> Option<bool> {
         self.keep_restrictions.then_some(true)
+    }
+
+    pub fn refuse_unchecked(self) -> Option<bool> {
+        self.refuse_unchecked.then_some(true)
     }
 }
 
@@ -108,6 +116,12 @@ pub fn print_plan(global: &Global, plan: &v1::ChangePlan) -> Result<(), Failure>
              once without --keep-restrictions",
             plural(count, "restriction")
         ));
+    }
+    if count(RESTRICTION_UNCHECKED) > 0 {
+        print_message(
+            "warning: an earlier command is too old to check, so the result may allow access that \
+             you meant to remove; review the plan, or add --refuse-unchecked to fail instead",
+        );
     }
     if let count @ 1.. = count(REVOCATION_UNDONE) {
         print_message(&format!(

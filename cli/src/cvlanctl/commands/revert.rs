@@ -130,6 +130,7 @@ impl Revert {
             max_gained: self.safeguards.max_gained,
             undo_revocations: self.safeguards.undo_revocations(),
             keep_restrictions: self.safeguards.keep_restrictions(),
+            refuse_unchecked: self.safeguards.refuse_unchecked(),
             dry_run: true,
             ..Default::default()
         };

@@ -1,6 +1,7 @@
 //! Which files undo a revocation or a restriction, and what the others report.
 
 use super::tests::{Documents as _, key, office, request};
+use cvlan_core::change::LedgerGap;
 use cvlan_core::change::{ChangeCommand, Origin};
 use cvlan_core::group::GroupCommand;
 use cvlan_core::id::Seq;
@@ -365,7 +366,7 @@ fn the_leader_completes_the_ledger_after_the_level_has_risen() {
 fn a_replay_from_level_9_converts_the_restrictions_of_trimmed_history() {
     let mut w = given_at(LEVEL_9);
     allow_by_hand(&mut w, &[&["tcp/22", "tcp/80"], &["tcp/80"]]);
-    let mut replay = LedgerReplay::new(w.state.clone());
+    let mut replay = LedgerReplay::new(w.state.clone(), LedgerGap::Entries);
     w.raise_level();
     replay.apply(w.events.last().unwrap());
     w.ok(replay.next_command(&w.state, tenant(1)).unwrap());

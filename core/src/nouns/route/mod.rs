@@ -18,6 +18,7 @@ pub(crate) mod choice;
 mod hint;
 pub(crate) mod offer;
 pub(crate) mod prefix;
+mod row;
 mod translation;
 
 use super::route::change::{RouteContext, create, machine, update};
@@ -43,7 +44,7 @@ use crate::noun::Noun;
 use crate::rejection::Rejection;
 #[cfg(feature = "test-support")]
 use crate::rng::Rng;
-use crate::state::saved_row::{self, Rows, corrupt, id, raw};
+use crate::state::saved_row::{self, Rows};
 use crate::state::{Ambiguous, State, TenantState};
 use cvlan_proto::StringList;
 use cvlan_proto::v1::node_event;
@@ -383,46 +384,12 @@ impl Noun for RouteCommand {
 
     fn save_tenant(tenant: &TenantState, rows: &mut Rows<'_>) {
         for route in tenant.routes.values() {
-            rows.put(Row::Route(v1::SavedRoute {
-                id: raw(route.id.0),
-                cvlan_id: raw(route.cvlan.0),
-                prefix: route.prefix.to_string(),
-                node_id: raw(route.via.0),
-                masquerade: route.masquerade,
-                description: route.description.to_string(),
-                created: route.created.0,
-                created_ms: route.created_ms,
-                updated_ms: route.updated_ms,
-                revision: route.revision.0,
-                offered: route.offered,
-                waits: route.awaits_approval,
-                local_prefix: route.local_prefix.map(|it| it.to_string()),
-                inbound: route.inbound,
-            }));
+            rows.put(Row::Route(route.to_row()));
         }
     }
 
     fn load(state: &mut State, tenant: TenantId, r: v1::SavedRoute) -> Result<(), Unreadable> {
-        let route = Route {
-            id: RouteId(id(&r.id)?),
-            tenant,
-            cvlan: CvlanId(id(&r.cvlan_id)?),
-            prefix: r.prefix.parse().map_err(|_| corrupt(r.prefix.clone()))?,
-            local_prefix: r
-                .local_prefix
-                .map(|it| it.parse().map_err(|_| corrupt(it)))
-                .transpose()?,
-            via: NodeId(id(&r.node_id)?),
-            masquerade: r.masquerade,
-            inbound: r.inbound,
-            offered: r.offered,
-            awaits_approval: r.waits,
-            description: r.description.into(),
-            created: Seq(r.created),
-            created_ms: r.created_ms,
-            updated_ms: r.updated_ms,
-            revision: Seq(r.revision),
-        };
+        let route = Route::from_row(tenant, r)?;
         insert(saved_row::tenant(state, tenant)?, route, None);
         Ok(())
     }

@@ -11,6 +11,8 @@
 
 mod trimmed;
 
+pub(crate) use trimmed::{Suspect, Unknowns};
+
 use crate::id::{Seq, TenantId};
 use crate::machine::Context;
 use crate::meta::Meta;
@@ -38,8 +40,17 @@ pub(crate) struct Baseline {
     pub tenant: TenantState,
     /// The edit that the previous baseline still has, for the refusal.
     pub origin: String,
-    /// It has the widest version that an edit can have replaced, because the true one is unknown.
-    pub is_assumed: bool,
+    pub certainty: Certainty,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Certainty {
+    /// It shows both the access that commands took and the access that they gave.
+    Known,
+    /// It has the set's own version in place of an unknown one, and shows only what commands may have given.
+    StandIn,
+    /// It has the widest version in place of an unknown one, and shows only what commands may have taken.
+    Widest { is_legacy: bool },
 }
 
 /// A change set before its review, and after it.
@@ -69,6 +80,8 @@ pub struct Merge {
     pub(crate) shows_authors: bool,
     /// The edits whose earlier version is still to be read.
     unread: Vec<Edit>,
+    /// Those that no past state can explain.
+    lost: Vec<Edit>,
     undone_last: Vec<Edit>,
 }
 
@@ -102,6 +115,7 @@ impl Merge {
             now_ms: input.context.present_ms(),
             shows_authors: input.shows_authors,
             unread: Vec::new(),
+            lost: Vec::new(),
             undone_last: Vec::new(),
         };
 
@@ -136,6 +150,7 @@ impl Merge {
             now_ms,
             shows_authors: false,
             unread: Vec::new(),
+            lost: Vec::new(),
             undone_last: Vec::new(),
         };
         let policy = planned.policy();
@@ -164,14 +179,19 @@ impl Merge {
         let mut edits = Vec::from_iter(self.unread.extract_if(.., |it| it.entry.seq >= event));
         // A ledger has only the last edit of a field.
         for edit in &edits {
-            if let Some(entry) = earlier.ledger.edit(&edit.entry.key).filter(|it| it.seq < event) {
-                self.enqueue(Edit { entry: entry.clone(), ..edit.clone() });
+            match entry_before(&edit.entry, event, earlier) {
+                Some(entry) if entry.seq >= event => self.lost.push(Edit { entry, ..edit.clone() }),
+                Some(entry) => self.enqueue(Edit { entry, ..edit.clone() }),
+                None => {}
             }
         }
         edits.retain(|edit| match &edit.target {
             EditTarget::Rule(name) => {
-                let is_by_command =
-                    earlier.ledger.edit(&Setting::new("rule", name).whole()).is_some();
+                let is_by_command = match earlier.has_complete_ledger() {
+                    true => earlier.ledger.edit(&Setting::new("rule", name).whole()).is_some(),
+                    // Without any version, the edit is also among the lost ones.
+                    false => edit.entry.former_versions().all(|it| it.created_by_command),
+                };
                 !self.is_harmless_deletion(&earlier.policy(), name, is_by_command)
             }
             _ => true,
@@ -198,17 +218,12 @@ impl Merge {
         }
     }
 
-    /// Adds the last baselines. Returns the origin of an edit that has ended a route to unknown addresses.
-    pub(crate) fn finish(&mut self) -> Option<String> {
+    /// Adds the last baselines.
+    pub(crate) fn finish(&mut self) -> Unknowns {
         let wanted = self.wanted.clone();
-        let lost = std::mem::take(&mut self.unread);
-        let unknown_route = lost.iter().find(|Edit { entry, target, .. }| {
-            matches!(target, EditTarget::Route(..))
-                && (entry.key.detail == "prefix" || !target.is_in(&wanted))
-        });
-        let unknown_route = unknown_route.map(|it| it.entry.origin(self.shows_authors));
+        let lost = Vec::from_iter(self.unread.drain(..).chain(self.lost.drain(..)));
         let inexact = self.undo_without_history(lost);
-        let mut assumed = self.assume_worst_case(&inexact);
+        let mut assumed = self.assume(&inexact);
 
         // A grant that the set has too explains no difference between the set and its result.
         let policy = self.current.policy();
@@ -220,10 +235,10 @@ impl Merge {
         let without_rules = TenantState { policy: Some(Arc::new(Policy::empty())), ..wanted };
         if !edits.is_empty() {
             self.undo_in_steps(edits, |edit, tenant| edit.target.copy(&without_rules, tenant));
-            assumed.extend(self.assume_worst_case(&inexact));
+            assumed.extend(self.assume(&inexact));
         }
         self.baselines.extend(assumed);
-        unknown_route
+        self.unknowns(&inexact)
     }
 
     fn is_harmless_deletion(&self, earlier: &Policy, name: &str, is_by_command: bool) -> bool {
@@ -233,12 +248,11 @@ impl Merge {
     }
 
     fn enqueue(&mut self, edit: Edit) {
-        let is_creation = edit.entry.key.detail.is_empty() && !edit.entry.values.is_empty();
         match &edit.target {
             EditTarget::Rule(name)
                 if name == DEFAULT_RULE && self.is_abandoned(&Policy::default(), name) => {}
             EditTarget::Tag(..) | EditTarget::Member(..) => self.undone_last.push(edit),
-            _ if is_creation => self.undone_last.push(edit),
+            _ if edit.entry.is_creation() => self.undone_last.push(edit),
             _ => self.unread.push(edit),
         }
     }
@@ -271,8 +285,26 @@ impl Merge {
         if edits.iter().any(|it| it.entry.command != first.command) {
             origin += ", or a later one";
         }
-        self.baselines.push(Baseline { tenant, origin, is_assumed: false });
+        self.baselines.push(Baseline { tenant, origin, certainty: Certainty::Known });
     }
+}
+
+/// The entry as it was before `event`. A past ledger lacks the versions that a replay has added since.
+/// Below feature level 10 it also lacks the edits. The entry then keeps its event, and stands for any earlier edits.
+pub(super) fn entry_before(entry: &Entry, event: Seq, earlier: &TenantState) -> Option<Arc<Entry>> {
+    let recorded = earlier.ledger.edit(&entry.key).filter(|it| it.seq < event);
+    if recorded.is_some_and(|it| it.has_all_versions()) {
+        return recorded.cloned();
+    }
+    let mut former = entry.former.clone();
+    former.iter_mut().for_each(|it| it.items.retain(|version| version.seq < event.0));
+    let before = match (recorded, former.as_ref().and_then(|it| it.items.last())) {
+        (Some(recorded), _) => Entry::clone(recorded),
+        (None, Some(version)) => Entry::new(entry.key.clone(), Seq(version.seq)),
+        (None, None) if earlier.has_complete_ledger() || entry.has_all_versions() => return None,
+        (None, None) => entry.clone(),
+    };
+    Some(Arc::new(Entry { former, ..before }))
 }
 
 /// Splits the edits into at most `count` lists, newest first.

@@ -1,8 +1,9 @@
 //! The baselines for edits whose earlier state the log cannot supply.
 //!
-//! The versions in the ledger give exact baselines. For every other edit, the worst case is assumed.
+//! The versions in the ledger give exact baselines. For every other edit, the worst case is assumed, and
+//! `settings/doubt.rs` decides about what that finds.
 
-use super::{Baseline, Merge, steps};
+use super::{Baseline, Certainty, Merge, STEPS_MAX, steps};
 use crate::id::Seq;
 use crate::settings::concerned_edits::{Edit, Treatment};
 use crate::settings::edit_target::EditTarget;
@@ -11,10 +12,25 @@ use crate::state::ledger::Entry;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// Maximum number of events that get an exact baseline each.
-const EXACT_STEPS_MAX: usize = 16;
+/// Maximum number of events that get an exact baseline each. Those from the log count too.
+const EXACT_STEPS_MAX: usize = 100;
 /// Maximum number of baselines for one list of other edits. More would only name the origin more precisely.
 const INEXACT_STEPS_MAX: usize = 3;
+
+/// An edit that is too old to check.
+#[derive(Clone)]
+pub(crate) struct Suspect {
+    pub origin: String,
+    pub is_legacy: bool,
+}
+
+/// The edits whose effect no baseline can show.
+pub(crate) struct Unknowns {
+    /// It has ended a route to unknown addresses. Any gain of a routed address might undo it.
+    pub route: Option<Suspect>,
+    /// It may have given access that the stand-in does not show.
+    pub legacy: Option<Suspect>,
+}
 
 impl Merge {
     /// Returns the edits that may have removed more access than the added baselines show.
@@ -29,28 +45,16 @@ impl Merge {
         edits.retain(|it| !self.is_abandoned_in_ledger(it));
         let versions = edits.iter().flat_map(|it| it.entry.former_versions());
         let events = BTreeSet::from_iter(versions.map(|it| it.seq));
-        let events = Vec::from_iter(events.into_iter().rev().take(EXACT_STEPS_MAX));
+        let count = EXACT_STEPS_MAX.saturating_sub(self.baselines.len()).max(STEPS_MAX);
+        let events = Vec::from_iter(events.into_iter().rev().take(count));
         let is_exact = |Edit { entry, .. }: &Edit| {
             let mut versions = entry.former_versions();
             entry.has_all_versions()
                 && versions
                     .all(|it| events.contains(&it.seq) && !names_deleted_group(it, &self.current))
         };
-        let mut inexact = Vec::from_iter(edits.iter().filter(|it| !is_exact(it)).cloned());
-
-        // The set's version explains the access that only a command gave.
-        let wanted = self.wanted.clone();
-        let copied = inexact.iter().filter(|it| it.treatment != Treatment::Widened);
-        for step in steps(copied.cloned().collect(), INEXACT_STEPS_MAX) {
-            self.undo(&step, |edit, tenant| edit.target.copy(&wanted, tenant));
-        }
+        let inexact = Vec::from_iter(edits.iter().filter(|it| !is_exact(it)).cloned());
         events.into_iter().for_each(|event| self.undo_event(&edits, Seq(event)));
-
-        // Version 0.4 stored no versions, and its outdated files must keep working. Their own version stands in.
-        inexact.retain(|it| {
-            let precedes_versions = it.target.has_versions() && it.entry.former.is_none();
-            !(precedes_versions && it.treatment == Treatment::Withheld && it.target.is_in(&wanted))
-        });
         inexact
     }
 
@@ -65,20 +69,52 @@ impl Merge {
         }
         self.undo(&edits, |Edit { entry, target, .. }, tenant| {
             for version in entry.former_versions().filter(|it| it.seq == event.0) {
-                tenant.policy = Some(Arc::new(target.with_version(version, &tenant.policy())));
+                target.restore(version, tenant);
             }
         });
     }
 
-    /// Widens the last baseline. No other baseline may build on the returned ones, because they may never have existed.
-    pub(super) fn assume_worst_case(&mut self, edits: &[Edit]) -> Vec<Baseline> {
+    /// Varies the last baseline. No other baseline may build on the returned ones, because they may never have existed.
+    pub(super) fn assume(&mut self, edits: &[Edit]) -> Vec<Baseline> {
         let known = self.baselines.len();
+        let wanted = &self.wanted.clone();
+        let copied =
+            Vec::from_iter(edits.iter().filter(|it| it.treatment != Treatment::Widened).cloned());
+        self.undo(&copied, |edit, tenant| edit.target.copy(wanted, tenant));
+        let stand_in = self.baselines.drain(known..);
+        let mut assumed =
+            Vec::from_iter(stand_in.map(|it| Baseline { certainty: Certainty::StandIn, ..it }));
+
         let worst_case =
-            WorstCase { current: &self.current.clone(), result: &self.result.policy() };
-        for step in steps(edits.to_vec(), INEXACT_STEPS_MAX) {
-            self.undo(&step, |edit, tenant| worst_case.add(&edit.target, &edit.entry, tenant));
+            WorstCase { current: &self.current.clone(), wanted, result: &self.result.policy() };
+        // Legacy edits come last, so that they add nothing to the baselines that can fail a plan.
+        for is_legacy in [false, true] {
+            let first = self.baselines.len();
+            let own = edits.iter().filter(|it| it.entry.has_legacy_edit() == is_legacy);
+            for step in steps(own.cloned().collect(), INEXACT_STEPS_MAX) {
+                self.undo(&step, |edit, tenant| worst_case.add(&edit.target, &edit.entry, tenant));
+            }
+            for baseline in self.baselines.iter_mut().skip(first) {
+                baseline.certainty = Certainty::Widest { is_legacy };
+            }
         }
-        self.baselines.drain(known..).map(|it| Baseline { is_assumed: true, ..it }).collect()
+        assumed.extend(self.baselines.drain(known..));
+        assumed
+    }
+
+    pub(super) fn unknowns(&self, inexact: &[Edit]) -> Unknowns {
+        let routes = inexact.iter().filter(|Edit { entry, target, .. }| {
+            matches!(target, EditTarget::Route(..))
+                && (entry.key.detail == "prefix" || !target.is_in(&self.wanted))
+        });
+        let suspect = |Edit { entry, .. }: &Edit| Suspect {
+            origin: entry.origin(self.shows_authors),
+            is_legacy: entry.has_legacy_edit(),
+        };
+        Unknowns {
+            route: routes.map(suspect).min_by_key(|it| it.is_legacy),
+            legacy: inexact.iter().map(suspect).find(|it| it.is_legacy),
+        }
     }
 
     fn is_abandoned_in_ledger(&self, Edit { entry, target, .. }: &Edit) -> bool {

@@ -89,6 +89,7 @@ const CAVEATS = [
   "file_outdated",
   "local_overlap",
   "vrouter_outdated",
+  "restriction_unchecked",
 ];
 
 const UNDONE = ["revocation_undone", "restriction_undone"];

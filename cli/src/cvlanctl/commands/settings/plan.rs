@@ -122,6 +122,7 @@ impl Input {
                         prune,
                         undo_revocations: self.safeguards.undo_revocations(),
                         keep_restrictions: self.safeguards.keep_restrictions(),
+                        refuse_unchecked: self.safeguards.refuse_unchecked(),
                         accept_machines: self.accept_machines.then_some(true),
                         renumber: self.renumber.then_some(true),
                         ..Default::default()

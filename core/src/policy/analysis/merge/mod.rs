@@ -7,9 +7,11 @@
 //! - The set's own version lacks it, and no command gave it: the current tenant lacks it too, or every baseline has it.
 
 mod endpoints;
+mod excess;
 mod version;
 
 use crate::policy::analysis::merge::endpoints::Endpoint;
+use crate::policy::analysis::merge::excess::Excess;
 use crate::policy::analysis::merge::version::{Frame, Pair, Version};
 use crate::policy::interrupt::yield_point;
 use crate::policy::names::Names;
@@ -17,11 +19,11 @@ use crate::policy::rule::{Effect, Policy, Rule};
 use crate::policy::segments::{Space, routed, topologies};
 use crate::policy::ssh_rule::{SshRule, check_text};
 use crate::rejection::Rejection;
-use crate::settings::Merge;
+use crate::settings::{Certainty, Doubt, Merge, Suspect, Unknowns};
 use crate::state::TenantState;
 use cvlan_base::policy::port::{Port, Ports};
 use cvlan_base::policy::ssh_account::Account;
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -30,13 +32,20 @@ const STEPS_MAX: usize = 1_000_000_000;
 /// Maximum product of the accounts and the check periods of the SSH rules.
 const LOGINS_MAX: usize = 10_000;
 
-pub fn check_merge(mut merge: Box<Merge>) -> Result<(), Rejection> {
-    let unknown_route = merge.finish();
+/// Returns the most serious doubt, if nothing is wrong for certain.
+pub fn check_merge(mut merge: Box<Merge>) -> Result<Option<Doubt>, Rejection> {
+    let unknowns = merge.finish();
     let sides = [&merge.result, &merge.current, &merge.wanted];
     let tenants =
         Vec::from_iter(sides.into_iter().chain(merge.baselines.iter().map(|it| &it.tenant)));
     let policies = Vec::from_iter(tenants.iter().map(|it| it.policy()));
-    let check = MergeCheck { merge: &merge, tenants, unknown_route, steps: Cell::new(0) };
+    let check = MergeCheck {
+        merge: &merge,
+        tenants,
+        unknowns,
+        steps: Cell::new(0),
+        doubt: RefCell::default(),
+    };
     check.compare(&policies, true, &|ports| match *ports == Ports::all() {
         true => "all ports".to_owned(),
         false => ports.to_string(),
@@ -44,7 +53,8 @@ pub fn check_merge(mut merge: Box<Merge>) -> Result<(), Rejection> {
 
     let logins = Logins::of(&policies)?;
     let encoded = Vec::from_iter(policies.iter().map(|it| Arc::new(logins.encode(it))));
-    check.compare(&encoded, false, &|ports| logins.describe(ports))
+    check.compare(&encoded, false, &|ports| logins.describe(ports))?;
+    Ok(check.doubt.take())
 }
 
 fn too_complex() -> Rejection {
@@ -55,21 +65,13 @@ fn too_complex() -> Rejection {
     Rejection::conflict("policy_too_complex", detail)
 }
 
-fn too_old(origin: &str) -> String {
-    format!(
-        "An earlier command ({origin}) may have removed that access, but the command is too old \
-         to check, so nothing was applied. Copy the command's edit into your file, and apply the \
-         file without the new access. Then add the access"
-    )
-}
-
 struct MergeCheck<'c> {
     merge: &'c Merge,
     /// The result, the current tenant, the set's version, and the baselines.
     tenants: Vec<&'c TenantState>,
-    /// The origin of an edit that has ended a route to unknown addresses. Any gain of a routed address might undo it.
-    unknown_route: Option<String>,
+    unknowns: Unknowns,
     steps: Cell<usize>,
+    doubt: RefCell<Option<Doubt>>,
 }
 
 impl MergeCheck<'_> {
@@ -136,17 +138,16 @@ impl MergeCheck<'_> {
                 if is_one_node || source.is_external() && destination.is_external() {
                     continue;
                 }
-                let mut relations =
+                let relations =
                     [false].into_iter().chain(source.may_share_owner(destination).then_some(true));
                 let is_routed = source.is_routed() || destination.is_routed();
-                let excess = relations.find_map(|is_same_user| {
-                    self.find_excess(&versions, Pair { from, to, is_same_user, is_routed })
+                let excesses = relations.flat_map(|is_same_user| {
+                    self.find_excesses(&versions, Pair { from, to, is_same_user, is_routed })
                 });
-                if let Some((ports, reason)) = excess {
-                    let access = describe(&ports, source, destination);
-                    let detail =
-                        format!("after this change, the policy would allow {access}. {reason}");
-                    return Err(Rejection::conflict("change_conflict", detail));
+                for (ports, excess) in excesses {
+                    excess.report(&mut self.doubt.borrow_mut(), || {
+                        describe(&ports, source, destination)
+                    })?;
                 }
             }
         }
@@ -170,18 +171,19 @@ impl MergeCheck<'_> {
                 ))
             })
         };
-        self.unknown_route.is_some() && endpoint.is_routed()
+        self.unknowns.route.is_some() && endpoint.is_routed()
             || self.steps.get() > STEPS_MAX
             || differ(result, wanted)
             || baselines.iter().any(|it| differ(it, current))
     }
 
     /// Checks the present, and the time after each expiry of a rule.
-    fn find_excess(&self, versions: &[Version<'_>], pair: Pair) -> Option<(Ports, String)> {
-        let [result, current, wanted, ..] = versions else { return None };
-        result.outcomes(pair).next()?;
-        if [current, wanted].iter().all(|it| it.outcomes(pair).eq(result.outcomes(pair))) {
-            return None;
+    fn find_excesses(&self, versions: &[Version<'_>], pair: Pair) -> Vec<(Ports, Excess)> {
+        let [result, current, wanted, ..] = versions else { return Vec::new() };
+        if result.outcomes(pair).next().is_none()
+            || [current, wanted].iter().all(|it| it.outcomes(pair).eq(result.outcomes(pair)))
+        {
+            return Vec::new();
         }
         let now_ms = self.merge.now_ms;
         let expiries = [result, current, wanted]
@@ -191,16 +193,19 @@ impl MergeCheck<'_> {
         let times = BTreeSet::from_iter(
             expiries.filter(|it| (now_ms..u64::MAX).contains(it)).chain([now_ms]),
         );
-        times.into_iter().find_map(|time_ms| self.find_excess_at(versions, pair, time_ms))
+        times
+            .into_iter()
+            .flat_map(|time_ms| self.find_excesses_at(versions, pair, time_ms))
+            .collect()
     }
 
-    fn find_excess_at(
+    fn find_excesses_at(
         &self,
         versions: &[Version<'_>],
         pair: Pair,
         time_ms: u64,
-    ) -> Option<(Ports, String)> {
-        let [result, current, wanted, baselines @ ..] = versions else { return None };
+    ) -> Vec<(Ports, Excess)> {
+        let [result, current, wanted, baselines @ ..] = versions else { return Vec::new() };
         let common = |one: &Ports, other: &Ports| one.without(&one.without(other));
         let open = result.open(pair, time_ms);
         let gained = open.without(&current.open(pair, time_ms));
@@ -208,43 +213,42 @@ impl MergeCheck<'_> {
         let denied = |it: &Version<'_>| it.ports(pair, Effect::Deny, time_ms);
         // A command's deny, such as a freeze, may hide an allow that returns. The port would open with the end of that deny.
         let hidden = allowed(result).without(&allowed(current)).without(&denied(wanted));
+        let mut found = Vec::new();
         if !gained.is_empty() || !hidden.is_empty() {
             for (version, baseline) in baselines.iter().zip(&self.merge.baselines) {
                 let mut taken = allowed(version).without(&allowed(current));
                 let mut returned = common(&hidden, &taken);
                 taken.add(&denied(current).without(&denied(version)));
                 returned.add(&common(&gained, &taken));
-                if !returned.is_empty() && baseline.is_assumed {
-                    return Some((returned, too_old(&baseline.origin)));
-                }
-                if !returned.is_empty() {
-                    let reason = format!(
-                        "An earlier command ({}) removed that access, so nothing was applied. \
-                         Remove the access from your file too, or omit --keep-restrictions once to allow it again",
-                        baseline.origin
-                    );
-                    return Some((returned, reason));
-                }
+                let origin = &baseline.origin;
+                let excess = match baseline.certainty {
+                    _ if returned.is_empty() => continue,
+                    Certainty::StandIn => continue,
+                    Certainty::Known => Excess::Returned { origin: origin.clone() },
+                    Certainty::Widest { is_legacy } => {
+                        Excess::MayBeReturned(Suspect { origin: origin.clone(), is_legacy })
+                    }
+                };
+                found.push((returned, excess));
             }
-            let unknown_route = self.unknown_route.as_ref().filter(|_| pair.is_routed);
-            if let Some(origin) = unknown_route.filter(|_| !gained.is_empty()) {
-                return Some((gained, too_old(origin)));
-            }
+            let route =
+                self.unknowns.route.as_ref().filter(|_| pair.is_routed && !gained.is_empty());
+            found.extend(route.map(|it| (gained.clone(), Excess::MayBeReturned(it.clone()))));
         }
 
         let mut unwanted = open.without(&wanted.open(pair, time_ms));
         let unasked = common(&unwanted, &gained);
         for (version, baseline) in baselines.iter().zip(&self.merge.baselines) {
-            if !unwanted.is_empty() && !baseline.is_assumed {
+            if !unwanted.is_empty() && !matches!(baseline.certainty, Certainty::Widest { .. }) {
                 unwanted = common(&unwanted, &version.open(pair, time_ms));
             }
         }
         unwanted.add(&unasked);
-        let reason = "Your change alone would block that access. The access results from \
-            combining your change with an earlier command's edit, which --keep-restrictions \
-            keeps. Nothing was applied. A plan without --keep-restrictions names the edited \
-            settings; copy those edits into your file";
-        (!unwanted.is_empty()).then(|| (unwanted, reason.to_owned()))
+        if !unwanted.is_empty() {
+            let suspect = self.unknowns.legacy.clone().filter(|_| unasked.is_empty());
+            found.push((unwanted, suspect.map_or(Excess::Unwanted, Excess::MayBeUnwanted)));
+        }
+        found
     }
 }
 

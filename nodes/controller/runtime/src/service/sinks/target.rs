@@ -293,7 +293,9 @@ fn file(rest: &str) -> Result<Target, &'static str> {
     }
     let goes_up = Path::new(path).components().any(|part| part == Component::ParentDir);
     if !path.starts_with('/') || path.ends_with('/') || path.contains('\0') || goes_up {
-        return Err("file: must be followed by an absolute file path without ..");
+        return Err(
+            "a file sink needs an absolute file path without `..`, as in file:/var/log/cvlan/events.ndjson",
+        );
     }
     if let Some(fault) = path_mistake(path).filter(|_| !Path::new(path).exists()) {
         return Err(fault);

@@ -43,6 +43,7 @@ pub struct Proposal {
     pub dry_run: bool,
     pub max_lost: Option<u64>,
     pub max_gained: Option<u64>,
+    pub refuses_unchecked: bool,
     /// Applies only to a dry run.
     pub replay: Option<ReplayRequest>,
 }
@@ -119,16 +120,22 @@ pub async fn commit(
     let Proposal {
         tenant,
         base,
-        plan: Plan { items, notes, mut basis, surpluses, merge, keeps_restrictions },
+        plan: Plan { items, mut notes, mut basis, surpluses, merge, keeps_restrictions },
         origin,
         dry_run,
         max_lost,
         max_gained,
+        refuses_unchecked,
         replay,
     } = proposal;
-    check_surpluses(app, caller, tenant, surpluses).await?;
+    let mut doubts = check_surpluses(app, caller, tenant, surpluses).await?;
     if let Some(merge) = merge {
-        check_merged_access(app, caller, tenant, Lane::of_change(dry_run), merge).await?;
+        doubts.extend(
+            check_merged_access(app, caller, tenant, Lane::of_change(dry_run), merge).await?,
+        );
+    }
+    for doubt in doubts {
+        notes.push(doubt.into_note(refuses_unchecked)?);
     }
     // A timer needs something to roll back: a change, or a file's repetition of a revocation.
     let revocations = [EntryKind::Disabled, EntryKind::Demoted].map(EntryKind::as_str);

@@ -33,6 +33,7 @@ pub async fn plan(Call { cx, path, body }: Call<op::CvlanPlan>) -> Reply<v1::Cha
         replay: None,
         max_lost: None,
         max_gained: None,
+        refuses_unchecked: false,
     };
     commit(&cx.app, cx.caller()?, proposal).await
 }

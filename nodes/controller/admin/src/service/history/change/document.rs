@@ -109,6 +109,7 @@ async fn plan_and_apply(
         carrier::unpack(settings, base.state.tenants.get(&tenant).ok_or_else(tenant_unknown)?)?;
     }
     let v1::ApplyRequest { max_lost, max_gained, .. } = request;
+    let refuses_unchecked = request.refuse_unchecked();
     // The time is that of the base state, so that the end of a quarantine cannot change a planned address.
     let context = Context { time_ms: base.time_ms, ..planning_context(app, &base) };
     let job = PlanJob {
@@ -134,6 +135,7 @@ async fn plan_and_apply(
             dry_run,
             max_lost,
             max_gained,
+            refuses_unchecked,
             replay,
         },
     )

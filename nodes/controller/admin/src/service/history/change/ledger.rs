@@ -1,13 +1,14 @@
-//! Completes the ledgers of tenants with events below feature level 10, by a replay of the log.
+//! Completes the ledgers of tenants with events below feature level 11, by a replay of the log.
 
 use crate::service::history::audit_permit;
 use crate::service::history::past::{earliest_moment, head_at};
+use cvlan_core::change::LedgerGap;
 use cvlan_core::id::{Seq, TenantId};
 use cvlan_core::machine::{Context, StateMachine as _};
 use cvlan_core::rules::{LEVEL_10, LedgerReplay};
 use cvlan_core::settings::Scratch;
 use cvlan_core::{Command, Meta, Rules, State};
-use cvlan_raft::Head;
+use cvlan_raft::{Head, PastError};
 use cvlan_runtime::base::problem::Problem;
 use cvlan_runtime::base::task::spawn_blocking;
 use cvlan_runtime::service::app::ledger_replay::Replay;
@@ -38,7 +39,7 @@ pub(super) async fn with_complete_ledger(
     let cached = app.ledger_replay.0.lock().clone().filter(is_usable);
     let replay = match cached {
         Some(replay) => replay,
-        None => replay_after(app, reader, since, Some(tenant)).await?,
+        None => replay_after(app, reader, since, Some(tenant), LedgerGap::Entries).await?,
     };
 
     let _permit = audit_permit(app, reader).await?;
@@ -92,6 +93,8 @@ pub async fn await_if_needed(
 
 /// Runs until it is dropped, and acts while this member is the leader.
 pub async fn run_completion(app: Arc<App>) {
+    // No gap opens at the newest level, so the search for gaps ends.
+    let mut is_finished = false;
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
         let head = app.log.head();
@@ -99,7 +102,14 @@ pub async fn run_completion(app: Arc<App>) {
             let tenant = replay.tenant.and_then(|id| head.state.tenants.get(&id));
             tenant.is_none_or(|it| it.has_complete_ledger())
         });
+        let level = head.feature_level;
+        is_finished = is_finished
+            || level >= LedgerGap::Versions.level()
+                && head.state.tenants.values().all(|it| LedgerGap::of(it, level).is_none());
         drop(head);
+        if is_finished {
+            continue;
+        }
 
         if let Err(problem) = complete_ledgers(&app).await {
             tracing::info!(code = problem.code, detail = %problem.detail, "failed to complete the ledgers");
@@ -109,24 +119,34 @@ pub async fn run_completion(app: Arc<App>) {
 }
 
 /// The tenants for which this member has to act.
-fn incomplete_tenants(app: &App) -> Vec<TenantId> {
+fn incomplete_tenants(app: &App, gap: LedgerGap) -> Vec<TenantId> {
     let head = app.log.head();
-    if head.feature_level < LEVEL_10 || !app.log.is_leader() {
+    if head.feature_level < gap.level() || !app.log.is_leader() {
         return Vec::new();
     }
-    let tenants = head.state.tenants.values().filter(|it| !it.has_complete_ledger());
+    let tenants =
+        head.state.tenants.values().filter(|it| LedgerGap::of(it, gap.level()) == Some(gap));
     tenants.map(|it| it.record.id).collect()
 }
 
 async fn complete_ledgers(app: &App) -> Result<(), Problem> {
-    if incomplete_tenants(app).is_empty() {
+    fill_gap(app, LedgerGap::Entries).await?;
+    fill_gap(app, LedgerGap::Versions).await
+}
+
+async fn fill_gap(app: &App, gap: LedgerGap) -> Result<(), Problem> {
+    if incomplete_tenants(app, gap).is_empty() {
         return Ok(());
     }
     let (since, _) = earliest_moment(app).await?;
-    let mut replay = replay_after(app, TenantId::default(), since, None).await?;
+    // No command waits for versions, so they can wait for the history that other members have.
+    if gap == LedgerGap::Versions && awaits_older_history(app, since).await {
+        return Ok(());
+    }
+    let mut replay = replay_after(app, TenantId::default(), since, None, gap).await?;
 
     // A tenant needs another round if it has many entries, or has had an event meanwhile.
-    while let tenants @ [_, ..] = incomplete_tenants(app).as_slice() {
+    while let tenants @ [_, ..] = incomplete_tenants(app, gap).as_slice() {
         for tenant in tenants {
             let head = app.log.head();
             replay = replay.advance(app, head.seq).await?;
@@ -139,16 +159,22 @@ async fn complete_ledgers(app: &App) -> Result<(), Problem> {
     Ok(())
 }
 
+async fn awaits_older_history(app: &App, moment: Seq) -> bool {
+    let Some(before) = moment.0.checked_sub(1) else { return false };
+    matches!(app.log.state_at(0, Seq(before)).await, Err(PastError::Fetching | PastError::Busy))
+}
+
 async fn replay_after(
     app: &App,
     reader: TenantId,
     last: Seq,
     tenant: Option<TenantId>,
+    gap: LedgerGap,
 ) -> Result<Replay, Problem> {
     let start = match last {
         Seq(0) => State::default(),
         _ => head_at(app, reader, last).await?.state.clone(),
     };
-    let converted = spawn_blocking(move || LedgerReplay::new(start));
+    let converted = spawn_blocking(move || LedgerReplay::new(start, gap));
     Ok(Replay { ledgers: converted.await.map_err(Problem::internal)?, first: last, last, tenant })
 }

@@ -84,7 +84,17 @@ pub async fn revert(
     let output = commit(
         app,
         caller,
-        Proposal { tenant, base, plan, origin, dry_run, max_lost, max_gained, replay: None },
+        Proposal {
+            tenant,
+            base,
+            plan,
+            origin,
+            dry_run,
+            max_lost,
+            max_gained,
+            refuses_unchecked: request.refuse_unchecked(),
+            replay: None,
+        },
     )
     .await?;
     Ok(output.map(|plan| v1::ChangePlan { reverts, to, ..plan }))

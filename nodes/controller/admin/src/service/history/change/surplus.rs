@@ -5,7 +5,7 @@ use cvlan_core::State;
 use cvlan_core::id::{Seq, TenantId};
 use cvlan_core::machine::present_ms;
 use cvlan_core::policy::analysis::merge::check_merge;
-use cvlan_core::settings::{Lookup, Merge, Surplus, check_later_target_removals};
+use cvlan_core::settings::{Doubt, Lookup, Merge, Surplus, check_later_target_removals};
 use cvlan_raft::Head;
 use cvlan_runtime::base::analysis_pool::Lane;
 use cvlan_runtime::base::clock::now_ms;
@@ -19,15 +19,15 @@ use std::sync::Arc;
 /// Maximum number of past states that one check reads.
 const STATES_MAX: usize = 100;
 
-/// Reads the state before each edit, newest first. A surplus that none of them explains fails the plan.
+/// Reads the state before each edit, newest first. A surplus that none of them explains fails the plan, or is a doubt.
 pub(super) async fn check_surpluses(
     app: &App,
     caller: &Caller,
     tenant: TenantId,
     mut open: Vec<Surplus>,
-) -> Result<(), Problem> {
+) -> Result<Vec<Doubt>, Problem> {
     if open.is_empty() {
-        return Ok(());
+        return Ok(Vec::new());
     }
     let (earliest, _) = earliest_moment(app).await?;
     let mut visited = BTreeSet::new();
@@ -42,7 +42,7 @@ pub(super) async fn check_surpluses(
         let earlier = Lookup::new(&past.state, tenant)?;
         open.retain_mut(|it| !it.is_explained_before(edit, earlier));
     }
-    open.first().map_or(Ok(()), |it| Err(it.refusal().into()))
+    open.iter().map(|it| Ok(it.conclude()?)).collect()
 }
 
 /// Reads the state before each edit, and compares the resulting access with both sides.
@@ -52,7 +52,7 @@ pub(super) async fn check_merged_access(
     tenant: TenantId,
     lane: Lane,
     mut merge: Box<Merge>,
-) -> Result<(), Problem> {
+) -> Result<Option<Doubt>, Problem> {
     let (earliest, _) = earliest_moment(app).await?;
     for _ in 0..STATES_MAX {
         let Some(edit) = merge.next_edit().filter(|it| *it > earliest) else { break };
@@ -75,6 +75,8 @@ pub(super) fn later_edits_guard(planned: Arc<Head<State>>, tenant: TenantId) -> 
         check_later_target_removals(planned, current.tenant, result)?;
         let merge =
             Merge::of_later_edits(planned, current, result, present_ms(before.time_ms, now_ms()));
-        Ok(merge.map_or(Ok(()), check_merge)?)
+        // The planned state has every earlier version, so no doubt remains.
+        merge.map(check_merge).transpose()?;
+        Ok(())
     })
 }

@@ -1,12 +1,14 @@
 //! A file is applied, commands edit the tenant, and a commit edits the file. The result must respect both sides.
 
+mod upgrade;
+
 use super::tests::{Documents as _, add_office, request};
 use cvlan_core::change::{ChangeCommand, Origin};
 use cvlan_core::id::Seq;
 use cvlan_core::policy::analysis::merge::check_merge;
 use cvlan_core::rng::Rng;
 use cvlan_core::rules::{LEVEL_10, LEVEL_11};
-use cvlan_core::settings::Lookup;
+use cvlan_core::settings::{Lookup, Surplus};
 use cvlan_core::testing::{World, given_at, policy, tenant};
 use cvlan_core::{Command, State};
 use cvlan_proto::v1;
@@ -16,7 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 const NODES: [&str; 3] = ["web", "printer", "tv"];
 
 /// Statements, separated by `; `: a rule, an SSH rule, `service NAME PORTS`, `subnet NAME PREFIX`, `group NAME NODES`,
-/// `tags NODE TAGS`, or `route PREFIX in|out`. A rule that ends in ` briefly` expires.
+/// `tags NODE TAGS`, `owners TAG SELECTORS`, `routers MODE`, or `route PREFIX in|out`. A rule that ends in ` briefly` expires.
 fn file(text: &str) -> v1::ApplyRequest {
     let mut settings = json!({"groups": {}, "routes": [], "policy": {"rules": [], "services": [], "ssh": {"items": []}, "subnets": {"items": []}}});
     NODES.iter().for_each(|it| settings["nodes"][format!("net/{it}")] = json!({"tags": []}));
@@ -43,6 +45,11 @@ fn file(text: &str) -> v1::ApplyRequest {
             ["tags", node, tags] => {
                 settings["nodes"][format!("net/{node}")] = json!({"tags": list(tags)})
             }
+            ["owners", tag, owners] => {
+                settings["policy"]["tagOwners"] =
+                    json!({"items": [{"name": tag, "owners": list(owners)}]})
+            }
+            ["routers", mode] => settings["policy"]["routers"] = json!(mode),
             [_, "as", ..] => push("/policy/ssh/items", json!(policy::ssh_rule(line))),
             _ => {
                 let mut rule = json!(policy::rule(line));
@@ -62,7 +69,9 @@ enum Evidence {
     Log,
     /// The log is trimmed.
     Ledger,
-    /// The log is trimmed, and the commands preceded the upgrade to level 11.
+    /// The log was trimmed after the upgrade to level 11, which followed the commands.
+    Replay,
+    /// It was trimmed before that upgrade.
     None,
 }
 
@@ -71,6 +80,9 @@ struct Pipeline {
     evidence: Evidence,
     /// The state before each command, by its first event.
     history: BTreeMap<Seq, State>,
+    refuses_unchecked: bool,
+    /// The notes `restriction_unchecked` of the last commit.
+    unchecked: Vec<v1::ChangeNote>,
 }
 
 impl Pipeline {
@@ -79,10 +91,21 @@ impl Pipeline {
     }
 
     fn with(evidence: Evidence, first: &str) -> Self {
-        let level = if evidence == Evidence::None { LEVEL_10 } else { LEVEL_11 };
+        let level =
+            if matches!(evidence, Evidence::Replay | Evidence::None) { LEVEL_10 } else { LEVEL_11 };
+        Self::at(level, evidence, first)
+    }
+
+    fn at(level: u32, evidence: Evidence, first: &str) -> Self {
         let mut world = add_office(given_at(level));
         world.apply_document(&file(first));
-        Self { world, history: BTreeMap::new(), evidence }
+        Self {
+            world,
+            history: BTreeMap::new(),
+            evidence,
+            refuses_unchecked: true,
+            unchecked: Vec::new(),
+        }
     }
 
     fn command(&mut self, text: &str) {
@@ -95,10 +118,17 @@ impl Pipeline {
         self.world.ok(Command::Change(ChangeCommand::Apply { tenant: tenant(1), origin, set }));
     }
 
+    fn upgrade(&mut self) {
+        self.world.raise_level();
+        if self.evidence == Evidence::Replay {
+            self.world.complete_ledgers();
+        }
+    }
+
     /// Runs the controller's checks, and applies the file.
     fn commit(&mut self, text: &str) -> Result<(), String> {
         if self.world.state.system.feature_level < LEVEL_11 {
-            self.world.raise_level();
+            self.upgrade();
         }
         let file = v1::ApplyRequest { keep_restrictions: Some(true), ..file(text) };
         let mut plan = self.world.plan(tenant(1), &file, true).map_err(|it| it.detail)?;
@@ -111,15 +141,15 @@ impl Pipeline {
         for (edit, earlier) in (1..=self.world.seq).rev().map(Seq).filter_map(before) {
             plan.surpluses.retain_mut(|it| !it.is_explained_before(edit, earlier));
         }
-        if let Some(surplus) = plan.surpluses.first() {
-            return Err(surplus.refusal().detail);
-        }
+        let mut doubts = Vec::from_iter(plan.surpluses.iter().map(Surplus::conclude));
         if let Some(mut merge) = plan.merge.take() {
             while let Some((edit, earlier)) = merge.next_edit().and_then(before) {
                 merge.rewind(edit, earlier.tenant);
             }
-            check_merge(merge).map_err(|it| it.detail)?;
+            doubts.extend(check_merge(merge).transpose());
         }
+        let notes = doubts.into_iter().map(|it| it?.into_note(self.refuses_unchecked));
+        self.unchecked = notes.collect::<Result<_, _>>().map_err(|it| it.detail)?;
         let apply =
             ChangeCommand::Apply { tenant: tenant(1), origin: Origin::Apply, set: plan.to_set() };
         self.world.ok(Command::Change(apply));
@@ -241,10 +271,11 @@ fn an_indirect_edit_undoes_the_restriction_of_neither_side() {
     ];
     for (first, commands, commit, refused) in rows {
         for (commit, refused) in [(commit, refused), ("+", ""), (UNRELATED, "")] {
-            for evidence in [Evidence::Log, Evidence::Ledger] {
-                // The ledger lacks the prefix under which a deleted route was published.
-                let is_unknown = evidence == Evidence::Ledger && commit.contains("/16");
-                let refused = if is_unknown { "too old" } else { refused };
+            for evidence in [Evidence::Log, Evidence::Ledger, Evidence::Replay] {
+                // That account needs level 11.
+                if evidence == Evidence::Replay && first.contains("own-name") {
+                    continue;
+                }
                 let detail = refusal(evidence, first, commands, commit).unwrap_or_default();
                 let is_expected =
                     detail.contains(refused) && detail.is_empty() == refused.is_empty();
@@ -345,10 +376,10 @@ fn many_stored_edits_refuse_only_the_access_that_they_removed() {
     let rules = |ports: std::ops::Range<u16>| {
         Vec::from_iter(ports.map(|it| format!("r{it} allow {it} from tag:a to any"))).join("; ")
     };
-    let first = rules(1..40);
+    let first = rules(1..120);
     let mut pipeline = Pipeline::with(Evidence::Ledger, &first);
-    (2..40).for_each(|port| pipeline.command(&rules(port..40)));
-    for (port, is_refused) in [(1, true), (20, true), (38, true), (443, false)] {
+    (2..120).for_each(|port| pipeline.command(&rules(port..120)));
+    for (port, is_refused) in [(1, true), (20, true), (118, true), (443, false)] {
         let result = pipeline.commit(&format!("{first}; new allow {port} from tag:a to any"));
         assert_eq!(result.is_err(), is_refused, "{port}: {result:?}");
     }
@@ -357,6 +388,7 @@ fn many_stored_edits_refuse_only_the_access_that_they_removed() {
 #[test]
 fn versions_beyond_the_limit_of_the_ledger_count_as_the_widest() {
     let mut pipeline = Pipeline::with(Evidence::Ledger, RULE);
+    pipeline.refuses_unchecked = false;
     for port in 1_000..1_300 {
         pipeline.command(&edited(RULE, &format!("22>{port}")));
     }
@@ -372,7 +404,7 @@ fn the_ledger_explains_some_edits_without_history() {
     const DENY: &[&str] = &["+no deny 23 from node:tv to node:web", "deny 23>deny admin"];
     const EXTENDED: &[&str] = &["22,80>80 & tag:a>tag:a,tag:b"];
     const SSH: &str = "old as root,deploy from node:tv to node:web";
-    // The first file, the commands, the commit, and whether it is refused.
+    // The first file, the commands, the commit, and whether `--refuse-unchecked` refuses it.
     let rows: [(&str, &[&str], &str, bool); 14] = [
         (
             "r allow 22,80 from tag:a,tag:b to any",
@@ -380,8 +412,8 @@ fn the_ledger_explains_some_edits_without_history() {
             "22,> & +split allow 22 from tag:a to any",
             true,
         ),
-        (RULE, &["old allow 22,80 from tag:a to any>"], UNRELATED, false),
-        (RULE, &["22,80>80"], "+tls allow 443 from tag:a to any", false),
+        (RULE, &["old allow 22,80 from tag:a to any>"], UNRELATED, true),
+        (RULE, &["22,80>80"], "+tls allow 443 from tag:a to any", true),
         (OPEN, DENY, UNRELATED, false),
         (OPEN, DENY, "22,3389>22", true),
         (RULE, &["allow 22,80>deny 23"], "old>new", true),
