@@ -77,7 +77,7 @@ export interface ChangeNote {
    * Left out: changed_since, not_restorable, kept (a newer resource), revocation_kept, restriction_kept, author_deleted, or the
    * error code of the noun that refused.
    * Applied: address_changed, restart_agent, certificate_expired, revocation_undone, restriction_undone, grants_certificates,
-   * certificate_warning.
+   * certificate_warning, restriction_unchecked.
    */
   code: string;
   /** One sentence. */

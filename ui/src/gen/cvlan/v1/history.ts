@@ -125,7 +125,11 @@ export interface RevertRequest {
     | boolean
     | undefined;
   /** Rejects the change if more pairs of machines gain access. */
-  maxGained?: string | undefined;
+  maxGained?:
+    | string
+    | undefined;
+  /** With keep_restrictions: fails with change_conflict in place of the note restriction_unchecked. */
+  refuseUnchecked?: boolean | undefined;
 }
 
 /** ChangePlan is the response to POST tenants/{t}/plan, apply and revert. */

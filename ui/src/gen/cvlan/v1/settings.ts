@@ -248,5 +248,9 @@ export interface ApplyRequest {
     | boolean
     | undefined;
   /** As in CvlanUpdateRequest. Without it, a document can only widen a range, or add IPv6. */
-  renumber?: boolean | undefined;
+  renumber?:
+    | boolean
+    | undefined;
+  /** As in RevertRequest. */
+  refuseUnchecked?: boolean | undefined;
 }

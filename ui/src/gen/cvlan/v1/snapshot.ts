@@ -630,11 +630,15 @@ export interface SavedLedgerEntry {
   former?: FormerVersions | undefined;
 }
 
-/** The versions of a rule, service or subnet that commands have replaced or deleted. */
+/** The versions of a route, or of a part of the policy, that commands have replaced or deleted. */
 export interface FormerVersions {
   items: FormerVersion[];
-  /** Further versions exceeded the size limit, or were replaced below feature level 11. */
+  /** Further versions are not stored. */
   truncated: boolean;
+  /** One of the edits precedes feature level 11, and all later ones have their versions. */
+  hasLegacyEdit: boolean;
+  /** The leader has added the versions of those edits that the log retained. */
+  replayed: boolean;
 }
 
 export interface FormerVersion {
@@ -642,9 +646,10 @@ export interface FormerVersion {
   sshRule?:
     | PolicySshRule
     | undefined;
-  /** The ports of a service, or the prefixes of a subnet. */
+  /** The list of a definition: ports, prefixes, tag owners or approvers. */
   values: string[];
   createdByCommand: boolean;
   /** The event that replaced this version. */
   seq: string;
+  route?: SavedRoute | undefined;
 }

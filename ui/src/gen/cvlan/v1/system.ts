@@ -371,11 +371,11 @@ export interface CheckpointList {
   items: CheckpointRecord[];
 }
 
-/** LedgerCompleted adds to a tenant's ledger what the leader found in the history from before feature level 10. */
+/** LedgerCompleted adds to a tenant's ledger what the leader found in the history from before feature level 10 or 11. */
 export interface LedgerCompleted {
   tenantId: string;
   /** Each is an encoded SavedLedgerEntry. */
   entries: Uint8Array[];
-  /** False if another such event follows for this tenant. */
+  /** False if the tenant's ledger still lacks entries. */
   last: boolean;
 }
