@@ -14,6 +14,10 @@ prints restriction_kept pipeline
 upgrade
 prints restriction_kept pipeline
 raise_level
+# The leader recovers the replaced version. From 0.3.0, another such event precedes that.
+completions=1
+[ "$FROM" != 0.3.0 ] || completions=2
+eventually holds "[.. | objects | select(.ledgerCompleted)] | length >= $completions" events
 prints restriction_kept pipeline
 sed -i 's|tcp/22, ||' policy.yaml
 refuses change_conflict pipeline
