@@ -7,7 +7,6 @@ use crate::event::LEVEL_11;
 use crate::policy::rule::Rule;
 use crate::policy::selector::Term;
 use crate::policy::ssh_rule::SshRule;
-use crate::settings::is_address_field;
 use crate::state::Route;
 use crate::state::ledger::{Entry, EntryKey, Setting};
 use cvlan_proto::{Message as _, v1};
@@ -66,7 +65,8 @@ impl Observer<'_> {
     pub(super) fn inherited_versions(&self, key: &EntryKey) -> Option<Box<v1::FormerVersions>> {
         let (kind, _) = Setting::parts_of(key)?;
         // `settings/widening.rs` stands in for these.
-        let is_widened = kind == "policy" || kind == "node" && is_address_field(&key.detail);
+        let is_widened =
+            kind == "policy" || kind == "node" && matches!(key.detail.as_str(), "ipv4" | "ipv6");
         if self.level < LEVEL_11 || !is_widened && !STORED_KINDS.contains(&kind) {
             return None;
         }
