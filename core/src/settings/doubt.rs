@@ -4,6 +4,7 @@
 //! gets a note. It fails only if the caller asks for that.
 
 use crate::rejection::Rejection;
+use crate::settings::review::truncate;
 use cvlan_proto::v1::ChangeNote;
 
 #[derive(Clone, Debug)]
@@ -15,7 +16,15 @@ pub struct Doubt {
 }
 
 impl Doubt {
-    pub fn into_note(self, refuses_unchecked: bool) -> Result<ChangeNote, Rejection> {
+    pub fn into_notes(
+        doubts: Vec<Self>,
+        refuses_unchecked: bool,
+    ) -> Result<Vec<ChangeNote>, Rejection> {
+        let notes = doubts.into_iter().map(|it| it.into_note(refuses_unchecked));
+        notes.collect::<Result<_, _>>().map(truncate)
+    }
+
+    fn into_note(self, refuses_unchecked: bool) -> Result<ChangeNote, Rejection> {
         let Self { finding, remedy, is_legacy } = self;
         if refuses_unchecked || !is_legacy {
             let detail = format!("{finding}. Nothing was applied. {remedy}");

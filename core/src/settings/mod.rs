@@ -43,7 +43,7 @@ mod write;
 pub(crate) use address_moves::is_address_field;
 pub use address_rules::address_notes;
 pub(crate) use address_rules::{adapt_to_kept_addresses, check_range_rules, escaping_nodes};
-pub(crate) use baselines::{Certainty, Suspect, Unknowns};
+pub(crate) use baselines::{Certainty, Suspect};
 pub use baselines::{Merge, MergeInput};
 pub use diff::{diff, diff_events, diff_first_nodes};
 pub use doubt::Doubt;

@@ -60,11 +60,15 @@ pub struct Reviewer<'r> {
 }
 
 impl Intent {
-    /// Reads the fields `undoRevocations` and `keepRestrictions`.
+    /// Reads the fields `undoRevocations` and `keepRestrictions`, and validates `refuseUnchecked`.
     pub fn parse(
         undone: Option<cvlan_proto::StringList>,
         keeps_restrictions: bool,
+        refuses_unchecked: bool,
     ) -> Result<Self, &'static str> {
+        if refuses_unchecked && !keeps_restrictions {
+            return Err("`refuseUnchecked` requires `keepRestrictions`");
+        }
         let mut intent = Self { keeps_restrictions, ..Self::default() };
         for text in Vec::from(undone.unwrap_or_default()) {
             match text.parse::<uuid::Uuid>() {
@@ -254,7 +258,7 @@ fn remove_revocations<'c>(
     }
 }
 
-fn truncate(mut notes: Vec<ChangeNote>) -> Vec<ChangeNote> {
+pub(super) fn truncate(mut notes: Vec<ChangeNote>) -> Vec<ChangeNote> {
     let omitted = notes.len().saturating_sub(RESTRICTION_NOTES_MAX);
     notes.truncate(RESTRICTION_NOTES_MAX);
     if let Some(last) = notes.last_mut().filter(|_| omitted > 0) {

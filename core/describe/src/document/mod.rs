@@ -63,8 +63,12 @@ pub fn plan(
     })?;
     let pruned = prune::parse_sections(&request.prune)?;
     let mut planner = Planner::new(state, context, tenant, shows_users, first_id)?;
-    planner.intent = Intent::parse(request.undo_revocations.clone(), request.keep_restrictions())
-        .map_err(path::invalid)?;
+    planner.intent = Intent::parse(
+        request.undo_revocations.clone(),
+        request.keep_restrictions(),
+        request.refuse_unchecked(),
+    )
+    .map_err(path::invalid)?;
     planner.intent.shows_authors = shows_users;
     planner.outline = outline_of(settings);
     planner.accepts_machines = request.accept_machines();

@@ -11,7 +11,7 @@
 
 mod trimmed;
 
-pub(crate) use trimmed::{Suspect, Unknowns};
+pub(crate) use trimmed::Suspect;
 
 use crate::id::{Seq, TenantId};
 use crate::machine::Context;
@@ -51,6 +51,8 @@ pub(crate) enum Certainty {
     StandIn,
     /// It has the widest version in place of an unknown one, and shows only what commands may have taken.
     Widest { is_legacy: bool },
+    /// It is the result without the unknown legacy edits, and shows only which access does not depend on keeping them.
+    Overwritten,
 }
 
 /// A change set before its review, and after it.
@@ -218,8 +220,8 @@ impl Merge {
         }
     }
 
-    /// Adds the last baselines.
-    pub(crate) fn finish(&mut self) -> Unknowns {
+    /// Adds the last baselines, and returns [`Self::unknown_route`].
+    pub(crate) fn finish(&mut self) -> Option<Suspect> {
         let wanted = self.wanted.clone();
         let lost = Vec::from_iter(self.unread.drain(..).chain(self.lost.drain(..)));
         let inexact = self.undo_without_history(lost);
@@ -237,8 +239,9 @@ impl Merge {
             self.undo_in_steps(edits, |edit, tenant| edit.target.copy(&without_rules, tenant));
             assumed.extend(self.assume(&inexact));
         }
+        assumed.extend(self.overwrite_legacy(&inexact));
         self.baselines.extend(assumed);
-        self.unknowns(&inexact)
+        self.unknown_route(&inexact)
     }
 
     fn is_harmless_deletion(&self, earlier: &Policy, name: &str, is_by_command: bool) -> bool {

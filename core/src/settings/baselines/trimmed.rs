@@ -24,14 +24,6 @@ pub(crate) struct Suspect {
     pub is_legacy: bool,
 }
 
-/// The edits whose effect no baseline can show.
-pub(crate) struct Unknowns {
-    /// It has ended a route to unknown addresses. Any gain of a routed address might undo it.
-    pub route: Option<Suspect>,
-    /// It may have given access that the stand-in does not show.
-    pub legacy: Option<Suspect>,
-}
-
 impl Merge {
     /// Returns the edits that may have removed more access than the added baselines show.
     pub(super) fn undo_without_history(&mut self, mut edits: Vec<Edit>) -> Vec<Edit> {
@@ -102,19 +94,26 @@ impl Merge {
         assumed
     }
 
-    pub(super) fn unknowns(&self, inexact: &[Edit]) -> Unknowns {
+    /// The result as it would be if the set overwrote the legacy edits.
+    pub(super) fn overwrite_legacy(&self, inexact: &[Edit]) -> Option<Baseline> {
+        let legacy = || inexact.iter().filter(|it| it.entry.has_legacy_edit());
+        let origin = legacy().next()?.entry.origin(self.shows_authors);
+        let mut tenant = self.result.clone();
+        legacy().for_each(|it| it.target.copy(&self.wanted, &mut tenant));
+        Some(Baseline { tenant, origin, certainty: Certainty::Overwritten })
+    }
+
+    /// An edit that has ended a route to unknown addresses. Any gain of a routed address might undo it.
+    pub(super) fn unknown_route(&self, inexact: &[Edit]) -> Option<Suspect> {
         let routes = inexact.iter().filter(|Edit { entry, target, .. }| {
             matches!(target, EditTarget::Route(..))
                 && (entry.key.detail == "prefix" || !target.is_in(&self.wanted))
         });
-        let suspect = |Edit { entry, .. }: &Edit| Suspect {
+        let suspects = routes.map(|Edit { entry, .. }| Suspect {
             origin: entry.origin(self.shows_authors),
             is_legacy: entry.has_legacy_edit(),
-        };
-        Unknowns {
-            route: routes.map(suspect).min_by_key(|it| it.is_legacy),
-            legacy: inexact.iter().map(suspect).find(|it| it.is_legacy),
-        }
+        });
+        suspects.min_by_key(|it| it.is_legacy)
     }
 
     fn is_abandoned_in_ledger(&self, Edit { entry, target, .. }: &Edit) -> bool {

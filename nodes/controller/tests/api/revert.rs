@@ -463,3 +463,16 @@ async fn a_saved_plan_keeps_the_restriction_of_a_later_command() {
     untag("prod/web").await.problem(409, "change_conflict");
     untag("prod/db").await.expect(200);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn refuse_unchecked_requires_keep_restrictions() {
+    let controller = Controller::new().await;
+    let admin = controller.admin().await;
+    admin.acme().await;
+    let apply = json!({"settings": {}, "refuseUnchecked": true});
+    let revert = json!({"event": "1", "refuseUnchecked": true});
+    for (path, request) in [("/tenants/acme/apply", apply), (REVERT, revert)] {
+        let problem = admin.post(path, request).await.expect(400).json();
+        assert_eq!(problem["detail"], "`refuseUnchecked` requires `keepRestrictions`");
+    }
+}

@@ -8,7 +8,7 @@ use cvlan_core::id::Seq;
 use cvlan_core::policy::analysis::merge::check_merge;
 use cvlan_core::rng::Rng;
 use cvlan_core::rules::{LEVEL_10, LEVEL_11};
-use cvlan_core::settings::{Lookup, Surplus};
+use cvlan_core::settings::{Doubt, Lookup, Surplus};
 use cvlan_core::testing::{World, given_at, policy, tenant};
 use cvlan_core::{Command, State};
 use cvlan_proto::v1;
@@ -148,8 +148,9 @@ impl Pipeline {
             }
             doubts.extend(check_merge(merge).transpose());
         }
-        let notes = doubts.into_iter().map(|it| it?.into_note(self.refuses_unchecked));
-        self.unchecked = notes.collect::<Result<_, _>>().map_err(|it| it.detail)?;
+        let doubts: Result<_, _> = doubts.into_iter().collect();
+        let notes = doubts.and_then(|it| Doubt::into_notes(it, self.refuses_unchecked));
+        self.unchecked = notes.map_err(|it| it.detail)?;
         let apply =
             ChangeCommand::Apply { tenant: tenant(1), origin: Origin::Apply, set: plan.to_set() };
         self.world.ok(Command::Change(apply));

@@ -72,6 +72,18 @@ fn a_lost_edit_does_not_hide_a_later_one_of_its_field() {
 }
 
 #[test]
+fn a_lost_edit_does_not_excuse_the_conflict_of_another_edit() {
+    let first = format!("{RULE}; r allow db,23 from tag:a to any; service db 5432");
+    for lost in ["22,>", &format!("{RULE}>")] {
+        let mut pipeline = by_default(Evidence::None, &first, lost);
+        pipeline.upgrade();
+        pipeline.command(&edited(&first, &format!("{lost} & db,23>5432")));
+        let detail = pipeline.commit(&edited(&first, "5432>6432")).expect_err(lost);
+        assert!(detail.contains("alone would block that access"), "{detail}");
+    }
+}
+
+#[test]
 fn replayed_versions_count_when_the_log_retains_only_the_last_edit() {
     let mut pipeline = by_default(Evidence::Replay, RULE, "22,>");
     pipeline.evidence = Evidence::Log;

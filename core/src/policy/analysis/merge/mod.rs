@@ -19,7 +19,7 @@ use crate::policy::rule::{Effect, Policy, Rule};
 use crate::policy::segments::{Space, routed, topologies};
 use crate::policy::ssh_rule::{SshRule, check_text};
 use crate::rejection::Rejection;
-use crate::settings::{Certainty, Doubt, Merge, Suspect, Unknowns};
+use crate::settings::{Certainty, Doubt, Merge, Suspect};
 use crate::state::TenantState;
 use cvlan_base::policy::port::{Port, Ports};
 use cvlan_base::policy::ssh_account::Account;
@@ -34,7 +34,7 @@ const LOGINS_MAX: usize = 10_000;
 
 /// Returns the most serious doubt, if nothing is wrong for certain.
 pub fn check_merge(mut merge: Box<Merge>) -> Result<Option<Doubt>, Rejection> {
-    let unknowns = merge.finish();
+    let unknown_route = merge.finish();
     let sides = [&merge.result, &merge.current, &merge.wanted];
     let tenants =
         Vec::from_iter(sides.into_iter().chain(merge.baselines.iter().map(|it| &it.tenant)));
@@ -42,7 +42,7 @@ pub fn check_merge(mut merge: Box<Merge>) -> Result<Option<Doubt>, Rejection> {
     let check = MergeCheck {
         merge: &merge,
         tenants,
-        unknowns,
+        unknown_route,
         steps: Cell::new(0),
         doubt: RefCell::default(),
     };
@@ -69,7 +69,7 @@ struct MergeCheck<'c> {
     merge: &'c Merge,
     /// The result, the current tenant, the set's version, and the baselines.
     tenants: Vec<&'c TenantState>,
-    unknowns: Unknowns,
+    unknown_route: Option<Suspect>,
     steps: Cell<usize>,
     doubt: RefCell<Option<Doubt>>,
 }
@@ -171,10 +171,12 @@ impl MergeCheck<'_> {
                 ))
             })
         };
-        self.unknowns.route.is_some() && endpoint.is_routed()
+        self.unknown_route.is_some() && endpoint.is_routed()
             || self.steps.get() > STEPS_MAX
             || differ(result, wanted)
-            || baselines.iter().any(|it| differ(it, current))
+            || baselines.iter().zip(&self.merge.baselines).any(|(version, baseline)| {
+                baseline.certainty != Certainty::Overwritten && differ(version, current)
+            })
     }
 
     /// Checks the present, and the time after each expiry of a rule.
@@ -223,7 +225,7 @@ impl MergeCheck<'_> {
                 let origin = &baseline.origin;
                 let excess = match baseline.certainty {
                     _ if returned.is_empty() => continue,
-                    Certainty::StandIn => continue,
+                    Certainty::StandIn | Certainty::Overwritten => continue,
                     Certainty::Known => Excess::Returned { origin: origin.clone() },
                     Certainty::Widest { is_legacy } => {
                         Excess::MayBeReturned(Suspect { origin: origin.clone(), is_legacy })
@@ -232,20 +234,28 @@ impl MergeCheck<'_> {
                 found.push((returned, excess));
             }
             let route =
-                self.unknowns.route.as_ref().filter(|_| pair.is_routed && !gained.is_empty());
+                self.unknown_route.as_ref().filter(|_| pair.is_routed && !gained.is_empty());
             found.extend(route.map(|it| (gained.clone(), Excess::MayBeReturned(it.clone()))));
         }
 
         let mut unwanted = open.without(&wanted.open(pair, time_ms));
         let unasked = common(&unwanted, &gained);
         for (version, baseline) in baselines.iter().zip(&self.merge.baselines) {
-            if !unwanted.is_empty() && !matches!(baseline.certainty, Certainty::Widest { .. }) {
+            if !unwanted.is_empty()
+                && matches!(baseline.certainty, Certainty::Known | Certainty::StandIn)
+            {
                 unwanted = common(&unwanted, &version.open(pair, time_ms));
             }
         }
         unwanted.add(&unasked);
         if !unwanted.is_empty() {
-            let suspect = self.unknowns.legacy.clone().filter(|_| unasked.is_empty());
+            let cause = baselines.iter().zip(&self.merge.baselines).find(|(version, baseline)| {
+                baseline.certainty == Certainty::Overwritten
+                    && unasked.is_empty()
+                    && !unwanted.overlaps(&version.open(pair, time_ms))
+            });
+            let suspect =
+                cause.map(|(_, it)| Suspect { origin: it.origin.clone(), is_legacy: true });
             found.push((unwanted, suspect.map_or(Excess::Unwanted, Excess::MayBeUnwanted)));
         }
         found

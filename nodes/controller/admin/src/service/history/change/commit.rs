@@ -12,7 +12,7 @@ use cvlan_core::change::{ChangeCommand, Origin};
 use cvlan_core::id::{Checkpoint, Seq, TenantId};
 use cvlan_core::machine::{Context, StateMachine, present_ms};
 use cvlan_core::rules::LEVEL_8;
-use cvlan_core::settings::{Action, Plan, ResourceKind, SettingNames, diff};
+use cvlan_core::settings::{Action, Doubt, Plan, ResourceKind, SettingNames, diff};
 use cvlan_core::state::ledger::EntryKind;
 use cvlan_core::{Actor, Command, CommandEnvelope, Meta, Rejection, Rules, State};
 use cvlan_describe::certificate_notes::certificate_notes;
@@ -134,9 +134,7 @@ pub async fn commit(
             check_merged_access(app, caller, tenant, Lane::of_change(dry_run), merge).await?,
         );
     }
-    for doubt in doubts {
-        notes.push(doubt.into_note(refuses_unchecked)?);
-    }
+    notes.extend(Doubt::into_notes(doubts, refuses_unchecked)?);
     // A timer needs something to roll back: a change, or a file's repetition of a revocation.
     let revocations = [EntryKind::Disabled, EntryKind::Demoted].map(EntryKind::as_str);
     let revokes = |it: &v1::LedgerReference| revocations.contains(&&*it.kind) && it.seq == 0;

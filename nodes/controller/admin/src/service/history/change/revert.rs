@@ -60,8 +60,12 @@ pub async fn revert(
         permit(&app.log.head().state, &caller.actor(), Permission::NetworkWrite, tenant)?;
     }
     check_request(&request).map_err(|detail| Problem::invalid("revert_invalid", detail))?;
-    let intent = Intent::parse(request.undo_revocations.clone(), request.keep_restrictions())
-        .map_err(|detail| Problem::invalid("revert_invalid", detail))?;
+    let intent = Intent::parse(
+        request.undo_revocations.clone(),
+        request.keep_restrictions(),
+        request.refuse_unchecked(),
+    )
+    .map_err(|detail| Problem::invalid("revert_invalid", detail))?;
     let Requested { base, changes, since, named, scope, origin, time_ms, reverts, to, notes } =
         match request.event {
             0 => changes_to_moment(app, caller, tenant, &request).await?,
