@@ -51,8 +51,8 @@ pub(crate) enum Certainty {
     StandIn,
     /// It has the widest version in place of an unknown one, and shows only what commands may have taken.
     Widest { is_legacy: bool },
-    /// It is the result without the unknown legacy edits, and shows only which access does not depend on keeping them.
-    Overwritten,
+    /// It shows only which access does not depend on the legacy edits whose earlier version is unknown.
+    WithoutLegacy,
 }
 
 /// A change set before its review, and after it.
@@ -239,7 +239,7 @@ impl Merge {
             self.undo_in_steps(edits, |edit, tenant| edit.target.copy(&without_rules, tenant));
             assumed.extend(self.assume(&inexact));
         }
-        assumed.extend(self.overwrite_legacy(&inexact));
+        assumed.extend(self.without_legacy(&inexact, &without_rules));
         self.baselines.extend(assumed);
         self.unknown_route(&inexact)
     }

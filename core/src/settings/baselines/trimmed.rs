@@ -8,7 +8,9 @@ use crate::id::Seq;
 use crate::settings::concerned_edits::{Edit, Treatment};
 use crate::settings::edit_target::EditTarget;
 use crate::settings::widening::{WorstCase, names_deleted_group};
+use crate::state::TenantState;
 use crate::state::ledger::Entry;
+use cvlan_proto::v1::FormerVersion;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -94,13 +96,27 @@ impl Merge {
         assumed
     }
 
-    /// The result as it would be if the set overwrote the legacy edits.
-    pub(super) fn overwrite_legacy(&self, inexact: &[Edit]) -> Option<Baseline> {
-        let legacy = || inexact.iter().filter(|it| it.entry.has_legacy_edit());
-        let origin = legacy().next()?.entry.origin(self.shows_authors);
+    /// The last baseline without the settings of the legacy edits, and the result if the set overwrote those edits.
+    pub(super) fn without_legacy(
+        &mut self,
+        inexact: &[Edit],
+        without_rules: &TenantState,
+    ) -> Vec<Baseline> {
+        let mut legacy =
+            Vec::from_iter(inexact.iter().filter(|it| it.entry.has_legacy_edit()).cloned());
+        legacy.sort_by_key(|it| it.entry.seq);
+        self.undo(&legacy, |edit, tenant| {
+            edit.target.copy(without_rules, tenant);
+            edit.target.restore(&FormerVersion::default(), tenant);
+        });
+        let Some(mut emptied) = self.baselines.pop_if(|_| !legacy.is_empty()) else {
+            return Vec::new();
+        };
+        emptied.certainty = Certainty::WithoutLegacy;
+
         let mut tenant = self.result.clone();
-        legacy().for_each(|it| it.target.copy(&self.wanted, &mut tenant));
-        Some(Baseline { tenant, origin, certainty: Certainty::Overwritten })
+        legacy.iter().for_each(|it| it.target.copy(&self.wanted, &mut tenant));
+        vec![Baseline { tenant, ..emptied.clone() }, emptied]
     }
 
     /// An edit that has ended a route to unknown addresses. Any gain of a routed address might undo it.

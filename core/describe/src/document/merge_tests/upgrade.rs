@@ -84,6 +84,19 @@ fn a_lost_edit_does_not_excuse_the_conflict_of_another_edit() {
 }
 
 #[test]
+fn a_lost_edit_stops_no_file_if_a_later_edit_gives_the_same_access() {
+    let first = "r allow 22 from tag:a to any; x allow 23 from tag:a to any; service db 5432";
+    for evidence in [Evidence::Log, Evidence::None] {
+        let mut pipeline = by_default(evidence, first, "22>5432");
+        if evidence == Evidence::None {
+            pipeline.upgrade();
+        }
+        pipeline.command(&edited(first, "22>5432 & 23>5432"));
+        assert_eq!(pipeline.commit(&edited(first, "5432>6432 & 22>db")), Ok(()), "{evidence:?}");
+    }
+}
+
+#[test]
 fn replayed_versions_count_when_the_log_retains_only_the_last_edit() {
     let mut pipeline = by_default(Evidence::Replay, RULE, "22,>");
     pipeline.evidence = Evidence::Log;

@@ -175,7 +175,7 @@ impl MergeCheck<'_> {
             || self.steps.get() > STEPS_MAX
             || differ(result, wanted)
             || baselines.iter().zip(&self.merge.baselines).any(|(version, baseline)| {
-                baseline.certainty != Certainty::Overwritten && differ(version, current)
+                baseline.certainty != Certainty::WithoutLegacy && differ(version, current)
             })
     }
 
@@ -225,7 +225,7 @@ impl MergeCheck<'_> {
                 let origin = &baseline.origin;
                 let excess = match baseline.certainty {
                     _ if returned.is_empty() => continue,
-                    Certainty::StandIn | Certainty::Overwritten => continue,
+                    Certainty::StandIn | Certainty::WithoutLegacy => continue,
                     Certainty::Known => Excess::Returned { origin: origin.clone() },
                     Certainty::Widest { is_legacy } => {
                         Excess::MayBeReturned(Suspect { origin: origin.clone(), is_legacy })
@@ -250,7 +250,7 @@ impl MergeCheck<'_> {
         unwanted.add(&unasked);
         if !unwanted.is_empty() {
             let cause = baselines.iter().zip(&self.merge.baselines).find(|(version, baseline)| {
-                baseline.certainty == Certainty::Overwritten
+                baseline.certainty == Certainty::WithoutLegacy
                     && unasked.is_empty()
                     && !unwanted.overlaps(&version.open(pair, time_ms))
             });
