@@ -40,7 +40,7 @@ pub enum Error {
 
     /// The connection was lost, and the request may or may not have been executed. VPP loses its
     /// configuration on a restart, so reconnect and configure it again.
-    #[error("the connection to VPP was lost ({cause}); reconnect")]
+    #[error("the connection to VPP was lost ({cause}); check that VPP is running")]
     Disconnected {
         /// Why the connection closed.
         cause: Arc<str>,

@@ -103,8 +103,8 @@ impl<T: Tunnel> Daemon<T> {
         } else if !exit.answers_dns {
             "the exit node does not answer DNS; upgrade its agent"
         } else if self.dns.running.is_some() && !self.can_capture() {
-            "they are not redirected to cvland; redirection needs `cvlancli set --accept-dns` and \
-             working routing rules"
+            "they are not redirected to cvland; run `cvlancli set --accept-dns`, and resolve any \
+             other DNS warning in `cvlancli status`"
         } else {
             return exit_dns.guard_warning.borrow().clone();
         };

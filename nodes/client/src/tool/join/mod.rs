@@ -131,7 +131,7 @@ pub async fn run(daemon: &DaemonLocation, join: &Join, format: Format) -> Result
     let is_renewal = matches!(grant, Grant::Renewal(_));
     ensure!(
         !is_renewal || is_enrolled,
-        "this machine's earlier node still has its WireGuard key; delete that node in the web UI, and join again"
+        "the controller still lists this machine from an earlier enrolment; remove the machine in the web UI, and join again"
     );
     ensure!(
         is_renewal || !is_enrolled,
