@@ -9,7 +9,7 @@ cd "$(dirname "$0")/../../.."
 . deploy/test/lib.sh
 here=$PWD/deploy/test/upgrade
 
-declare -A COMMITS=([0.1.0]=1da2614 [0.2.0-level-7]=6d95298 [0.2.0]=aa684d7 [0.3.0]=2ed55e4 [0.4.0]=4187915)
+declare -A COMMITS=([0.1.0]=1da2614 [0.2.0-level-7]=6d95298 [0.2.0]=aa684d7 [0.3.0]=2ed55e4 [0.4.0]=4187915 [0.5.0]=7d9a386)
 ISOLATE=(unshare --net --mount --pid --fork --kill-child --mount-proc)
 failures=0
 
