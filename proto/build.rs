@@ -52,6 +52,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "NodeEvent.kind.config_issued",
         "NodeEvent.kind.created",
         "NodeEvent.kind.replaced",
+        "Problem.drift",
         "ProviderEvent.kind.created",
         "ProviderEvent.kind.updated",
         "PolicyChanged.auto_approvers",

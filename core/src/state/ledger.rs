@@ -451,6 +451,7 @@ impl Ledger {
                 complete_after: seq.0,
                 outline: self.outline,
                 complete: self.is_complete,
+                drift: None,
                 change_set_command: self
                     .change_set
                     .map(|(id, _)| id.0.as_bytes().to_vec())

@@ -104,7 +104,7 @@ pub(super) fn review(
         let items: Vec<_> =
             items.iter().take(ACKNOWLEDGED_MAX).map(|(key, seq)| key.to_reference(*seq)).collect();
         plan.basis.acknowledged = (!items.is_empty() || !plan.items.is_empty())
-            .then_some(v1::LedgerReferences { items, outline: planner.outline });
+            .then_some(v1::LedgerReferences { items, outline: planner.outline, checked_drift: None });
     }
     Ok(plan)
 }

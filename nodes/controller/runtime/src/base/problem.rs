@@ -9,7 +9,7 @@ use http::{HeaderName, StatusCode, header};
 use std::borrow::Cow;
 
 /// An error response.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct Problem {
     /// HTTP status.
     pub status: StatusCode,
@@ -23,6 +23,7 @@ pub struct Problem {
     pub headers: Vec<(HeaderName, String)>,
     pub cause: Option<Unknown>,
     pub location: Option<Box<v1::ProblemLocation>>,
+    pub drift: Option<Box<v1::Drift>>,
 }
 
 impl Problem {
@@ -39,6 +40,7 @@ impl Problem {
             headers: Vec::new(),
             cause: None,
             location: None,
+            drift: None,
         }
     }
 
@@ -103,6 +105,7 @@ impl Problem {
             code: self.code.to_owned(),
             cause: self.cause.map(|cause| cause.as_str().to_owned()),
             location: self.location.as_deref().cloned(),
+            drift: self.drift.clone(),
         }
     }
 }
