@@ -7,6 +7,7 @@ use crate::machine::{Context, DedupId, Sender, StateMachine, SystemFact, Unreada
 use crate::meta::{Actor, Meta};
 use crate::nouns::{self, Command, CommandEnvelope};
 use crate::rejection::{Rejection, level_needed};
+use crate::settings::drift;
 use crate::state::State;
 use crate::state::snapshot;
 use crate::{change, fold, idempotency, system};
@@ -75,7 +76,7 @@ impl StateMachine for Rules {
     }
 
     fn apply(state: &mut State, event: &Event) {
-        fold::apply(state, event);
+        drift::apply_and_record(state, event);
     }
 
     fn encode(event: &Event, into: &mut Vec<u8>) {

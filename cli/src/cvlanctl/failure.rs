@@ -19,7 +19,7 @@ pub const DIFFERS: u8 = 3;
 pub const INTERRUPTED: u8 = 130;
 
 /// The error of a command.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct Failure {
     /// Stable snake_case code, from the controller or the CLI.
     pub code: String,
@@ -35,6 +35,8 @@ pub struct Failure {
     pub cause: Option<Unknown>,
     /// The item of the request that the controller refused.
     pub location: Option<Box<v1::ProblemLocation>>,
+    /// The edits that a plan would overwrite.
+    pub drift: Option<Box<v1::Drift>>,
     /// The detail already repeats the unknown name.
     pub names_target: bool,
 }
@@ -49,6 +51,7 @@ impl Failure {
             retry_after: None,
             cause: None,
             location: None,
+            drift: None,
             names_target: false,
         }
     }
@@ -111,12 +114,14 @@ impl Failure {
             detail: String,
             cause: Option<String>,
             location: Option<v1::ProblemLocation>,
+            drift: Option<Box<v1::Drift>>,
         }
         let failure = match serde_json::from_slice::<Problem>(body) {
-            Ok(Problem { code, detail, cause: None, location: None }) => {
+            Ok(Problem { code, detail, cause: None, location: None, drift: None }) => {
                 Self::from_released(&code, &detail)
             }
-            Ok(Problem { code, detail, cause, location }) => Self {
+            Ok(Problem { code, detail, cause, location, drift }) => Self {
+                drift,
                 cause: cause.as_deref().and_then(Unknown::parse),
                 location: location.map(Box::new),
                 ..Self::new(&code, detail)

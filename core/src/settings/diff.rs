@@ -4,7 +4,7 @@ use crate::id::{NodeId, TenantId};
 use crate::nouns::node::subject_of;
 use crate::policy::rule::Policy;
 use crate::settings::fields::{Action, Fields, ResourceKind};
-use crate::settings::policy_parts::{PolicyParts, policy_parts};
+use crate::settings::policy_parts::differing_parts;
 use crate::settings::resource::{Lookup, Record, Sides};
 use crate::settings::resources::node::{
     has_obvious_change, has_only_reported_changes, node_record,
@@ -205,11 +205,7 @@ impl<'a> Sides<'a> {
             return Vec::new();
         }
         let parts = |policy: &Option<Arc<Policy>>, other: &Option<Arc<Policy>>| {
-            let Some(policy) = policy else { return PolicyParts::new() };
-            policy_parts(policy, |number, rule| {
-                let other = other.as_ref().and_then(|other| other.find_rule(number));
-                other.is_none_or(|other| **other != *rule)
-            })
+            policy.as_ref().map(|it| differing_parts(it, other.as_deref())).unwrap_or_default()
         };
         let (before, after) = (parts(&before, &after), parts(&after, &before));
         let keys: BTreeSet<_> = before.keys().chain(after.keys()).collect();

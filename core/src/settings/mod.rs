@@ -15,6 +15,7 @@ mod diff;
 #[cfg(test)]
 mod dns_tests;
 mod doubt;
+pub mod drift;
 mod edit_target;
 mod execute;
 mod fields;

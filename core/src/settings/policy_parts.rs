@@ -44,6 +44,13 @@ pub(super) fn policy_parts(policy: &Policy, is_wanted: impl Fn(u32, &Rule) -> bo
     parts
 }
 
+/// Omits the rules that `other` has too.
+pub(super) fn differing_parts(policy: &Policy, other: Option<&Policy>) -> PolicyParts {
+    policy_parts(policy, |number, rule| {
+        other.and_then(|other| other.find_rule(number)).is_none_or(|other| **other != *rule)
+    })
+}
+
 pub(super) fn rule_fields(rule: &Rule) -> Fields {
     let v1::PolicyRule {
         name: _,

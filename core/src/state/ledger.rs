@@ -19,7 +19,7 @@ use uuid::Uuid;
 
 /// Maximum number of pinned entries per tenant. The oldest is dropped first.
 pub const PINNED_MAX: usize = 1_000_000;
-/// The same for edits, of which a bulk change makes one for each node.
+/// The same for edits, of which a bulk change makes one for each node. Drift has as many again.
 pub const EDITS_MAX: usize = 200_000;
 /// The same for the other entries.
 pub const UNPINNED_MAX: usize = 50_000;
@@ -80,6 +80,9 @@ named_enum! {
         PasswordKnown = "password_known",
         /// The role `helpdesk`, and a node or registration token whose key was added with such a password.
         KeyKnown = "key_known",
+        /// A setting that was changed outside the files, and the first event of that command: see `settings/drift/`. The values
+        /// are those that the command replaced.
+        Drifted = "drifted",
     }
 }
 
@@ -319,11 +322,14 @@ pub struct Ledger {
     pub(crate) change_set: Option<(CommandId, Source)>,
     /// The outline of the last applied file.
     pub(crate) outline: u64,
+    /// `None` until feature level 12.
+    pub drift: Option<v1::SavedDriftRecord>,
     entries: OrdMap<EntryKey, Arc<Entry>>,
     /// A WireGuard key is the detail of at most one entry.
     by_wg_key: OrdMap<String, EntryKey>,
     pinned: OrdSet<(Seq, EntryKey)>,
     edits: OrdSet<(Seq, EntryKey)>,
+    drifted: OrdSet<(Seq, EntryKey)>,
     unpinned: OrdSet<(Seq, EntryKey)>,
 }
 
@@ -343,6 +349,12 @@ impl Ledger {
     pub fn of_subject(&self, subject: String) -> impl Iterator<Item = &Arc<Entry>> + use<'_> {
         let from = self.entries.range(EntryKind::Disabled.key(&subject, "")..);
         from.take_while(move |(key, _)| key.subject == subject).map(|(_, entry)| entry)
+    }
+
+    /// The entries whose subject begins with this text.
+    pub(crate) fn with_prefix(&self, prefix: String) -> impl Iterator<Item = &Arc<Entry>> {
+        let from = self.entries.range(EntryKind::Disabled.key(&prefix, "")..);
+        from.take_while(move |(key, _)| key.subject.starts_with(&prefix)).map(|(_, entry)| entry)
     }
 
     /// Oldest first.
@@ -440,6 +452,7 @@ impl Ledger {
     fn pool_of(&mut self, entry: &Entry) -> (&mut OrdSet<(Seq, EntryKey)>, usize) {
         match entry.key.kind {
             EntryKind::Edited => (&mut self.edits, EDITS_MAX),
+            EntryKind::Drifted => (&mut self.drifted, EDITS_MAX),
             _ if entry.is_pinned => (&mut self.pinned, PINNED_MAX),
             _ => (&mut self.unpinned, UNPINNED_MAX),
         }
@@ -451,7 +464,7 @@ impl Ledger {
                 complete_after: seq.0,
                 outline: self.outline,
                 complete: self.is_complete,
-                drift: None,
+                drift: self.drift.clone(),
                 change_set_command: self
                     .change_set
                     .map(|(id, _)| id.0.as_bytes().to_vec())
@@ -469,6 +482,7 @@ impl Ledger {
         self.complete_after = Some(Seq(row.complete_after));
         self.is_complete = row.complete;
         self.outline = row.outline;
+        self.drift.clone_from(&row.drift);
         if !row.change_set_command.is_empty() {
             let command = Uuid::from_slice(&row.change_set_command).ok().map(CommandId);
             self.change_set =

@@ -62,6 +62,7 @@ pub fn seed(n: u128) -> [u8; 32] {
 
 /// Tenants 1 and 2. Each has a CVLAN (10.0.0.0/24), a token for two machines and a signing key, all
 /// with the tenant's number.
+#[derive(Clone)]
 pub struct World {
     pub state: State,
     pub seq: u64,

@@ -105,8 +105,10 @@ pub fn print_plan(global: &Global, plan: &v1::ChangePlan) -> Result<(), Failure>
     print_changes(global, plan)?;
     let count = |code| plan.notes.iter().filter(|note| note.code == code).count();
     if let count @ 1.. = count(RESTRICTION_UNDONE) {
+        let is_revert = plan.reverts.is_some() || plan.to.is_some();
+        let option = if is_revert { "--keep-restrictions" } else { "--fail-on-drift" };
         print_message(&format!(
-            "warning: this undoes {} set by an earlier command; add --keep-restrictions to prevent that",
+            "warning: this undoes {} set by an earlier command; add {option} to prevent that",
             plural(count, "restriction")
         ));
     }

@@ -106,6 +106,9 @@ pub(super) fn plan_names(planner: &mut Planner, settings: &v1::Settings) -> Resu
             )));
         }
         plan_entry(planner, &entry, cvlan, name.clone())?;
+        let short = name.short(&planner.require_cvlan_state(path, cvlan_of(path))?.record);
+        let id = (path.section.kind(), path.name.to_owned());
+        planner.exported_dns_keys.insert(id, format!("{}/{short}", cvlan_of(path)));
         if entry.kind == NameKind::Record {
             let record = Setting::dns_name(ResourceKind::Name.as_str(), cvlan, &name.stored());
             let targets = entry.values.clone().into_iter().flat_map(Vec::<String>::from);

@@ -14,6 +14,8 @@ mod certificate_tests;
 mod dns;
 #[cfg(test)]
 mod dns_tests;
+mod drift;
+mod entries;
 mod export;
 #[cfg(test)]
 mod merge_tests;
@@ -24,6 +26,7 @@ mod planner;
 mod policy;
 mod prune;
 mod rename;
+mod renamed;
 #[cfg(test)]
 mod revocation_tests;
 mod revocations;
@@ -41,11 +44,27 @@ use crate::document::planner::Planner;
 use cvlan_core::id::TenantId;
 use cvlan_core::machine::Context;
 use cvlan_core::rejection::Rejection;
-use cvlan_core::settings::{Intent, Merge, MergeInput, OnConflict, Plan};
+use cvlan_core::settings::drift::adopt_older_edits;
+use cvlan_core::settings::{Intent, Lookup, Merge, MergeInput, OnConflict, Plan};
 use cvlan_core::state::State;
 use cvlan_core::state::ledger::outline_of;
 use cvlan_proto::v1;
+use std::collections::BTreeSet;
 use uuid::Uuid;
+
+/// Why a document has no plan.
+#[derive(Debug)]
+pub struct PlanError {
+    pub rejection: Rejection,
+    /// Present if the code is `drift`.
+    pub drift: Option<Box<v1::Drift>>,
+}
+
+impl From<Rejection> for PlanError {
+    fn from(rejection: Rejection) -> Self {
+        Self { rejection, drift: None }
+    }
+}
 
 /// Computes the change set that gives the tenant the document's settings. It checks no permission to write.
 ///
@@ -57,11 +76,16 @@ pub fn plan(
     request: &v1::ApplyRequest,
     shows_users: bool,
     first_id: Uuid,
-) -> Result<Plan, Rejection> {
+) -> Result<Plan, PlanError> {
     let settings = request.settings.as_ref().ok_or_else(|| {
         path::invalid("the request has no `settings`; GET tenants/{t}/settings shows the format")
     })?;
     let pruned = prune::parse_sections(&request.prune)?;
+    let overwritable = drift::parse_options(request, context)?;
+    let state = &mut state.clone();
+    // The log does the same with its first change at feature level 12.
+    adopt_older_edits(state, tenant);
+
     let mut planner = Planner::new(state, context, tenant, shows_users, first_id)?;
     planner.intent = Intent::parse(
         request.undo_revocations.clone(),
@@ -73,35 +97,17 @@ pub fn plan(
     planner.outline = outline_of(settings);
     planner.accepts_machines = request.accept_machines();
     planner.renumbers = request.renumber();
-
-    rename::rename_cvlans(&mut planner, settings)?;
-    // A node may take the name of a pruned record.
-    dns::prune_names(&mut planner, settings, &pruned)?;
-    rename::rename_nodes_and_groups(&mut planner, settings)?;
-    nodes::match_owners(&mut planner, settings);
-    revocations::read_seen(&mut planner, settings)?;
-    nodes::plan_keys(&mut planner, settings)?;
-    // Deletions come first, because they release ranges, addresses and keys.
-    prune::prune_network(&mut planner, settings, &pruned)?;
-    network::plan_cvlans(&mut planner, settings)?;
-    network::plan_gateways(&mut planner, settings)?;
-    network::check_sites(&mut planner, settings)?;
-    nodes::find_absent_machines(&mut planner, settings)?;
-    // An exit node needs its route.
-    network::plan_routes(&mut planner, settings)?;
-    nodes::plan_nodes(&mut planner, settings)?;
-    dns::plan_names(&mut planner, settings)?;
-    access::plan_users(&mut planner, settings)?;
-    let omitted = access::plan_groups(&mut planner, settings)?;
-    if let Some(policy) = &settings.policy {
-        policy::plan_policy(&mut planner, policy)?;
-    }
-    access::check_omitted_members(&planner, &omitted)?;
-    // The previous policy may have used these groups.
-    prune::prune_groups(&mut planner, settings, &pruned)?;
+    planner.overwritable = overwritable;
+    plan_sections(&mut planner, settings, &pruned)
+        .map_err(|it| renamed::mention_rename(&planner.original, shows_users, it))?;
 
     let items = planner.changes(state)?;
+    renamed::check_skipped_machines(&planner, settings, &items)?;
     let mut plan = revocations::review(&planner, request, state, context, items.clone())?;
+    if let Some(named) = &planner.overwritable {
+        drift::check(&planner, request, (state, context), &plan, named)?;
+    }
+    drift::acknowledge(&planner, request, Lookup::new(state, tenant)?, &items, &mut plan);
     if request.keep_restrictions() {
         plan.keeps_restrictions = true;
         plan.merge = Merge::of(&MergeInput {
@@ -117,4 +123,37 @@ pub fn plan(
     }
     plan.notes.extend(planner.into_notes());
     Ok(plan)
+}
+
+/// Runs the nouns' commands on the planner's copy of the tenant.
+fn plan_sections(
+    planner: &mut Planner,
+    settings: &v1::Settings,
+    pruned: &BTreeSet<Section>,
+) -> Result<(), Rejection> {
+    rename::rename_cvlans(planner, settings)?;
+    // A node may take the name of a pruned record.
+    dns::prune_names(planner, settings, pruned)?;
+    rename::rename_nodes_and_groups(planner, settings)?;
+    nodes::match_owners(planner, settings);
+    revocations::read_seen(planner, settings)?;
+    nodes::plan_keys(planner, settings)?;
+    // Deletions come first, because they release ranges, addresses and keys.
+    prune::prune_network(planner, settings, pruned)?;
+    network::plan_cvlans(planner, settings)?;
+    network::plan_gateways(planner, settings)?;
+    network::check_sites(planner, settings)?;
+    nodes::find_absent_machines(planner, settings)?;
+    // An exit node needs its route.
+    network::plan_routes(planner, settings)?;
+    nodes::plan_nodes(planner, settings)?;
+    dns::plan_names(planner, settings)?;
+    access::plan_users(planner, settings)?;
+    let omitted = access::plan_groups(planner, settings)?;
+    if let Some(policy) = &settings.policy {
+        policy::plan_policy(planner, policy)?;
+    }
+    access::check_omitted_members(planner, &omitted)?;
+    // The previous policy may have used these groups.
+    prune::prune_groups(planner, settings, pruned)
 }

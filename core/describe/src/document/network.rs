@@ -13,6 +13,8 @@ use cvlan_core::net::address::{
 };
 use cvlan_core::rejection::Rejection;
 use cvlan_core::route::RouteCommand;
+use cvlan_core::settings::ResourceKind;
+use cvlan_core::settings::drift::Slot;
 use cvlan_core::state::ledger::Setting;
 use cvlan_core::state::{Cvlan, Node, TenantState};
 use cvlan_proto::v1;
@@ -92,12 +94,15 @@ fn plan_ranges(
     }
 
     let path = path.field(if is_new_ipv4 { "ipv4" } else { "ipv6" });
+    let original =
+        planner.original.cvlans.get(&current.id).map_or(&current.name, |it| &it.record.name);
+    let is_drift = planner.fails_as_drift(&Slot::new(ResourceKind::Cvlan, original), path.field);
     let request = v1::CvlanUpdateRequest {
         ipv4_cidr: ipv4,
         ipv6_cidr: ipv6,
         apps: wanted.apps,
         any_range: wanted.any_range,
-        renumber: Some(planner.renumbers),
+        renumber: Some(planner.renumbers || is_drift),
         ..Default::default()
     };
     let change = CvlanCommand::Change { tenant: planner.tenant_id, id: current.id, request };

@@ -16,6 +16,7 @@ use cvlan_core::node::revocation::ResultingNode;
 use cvlan_core::node::{NewNode, NodeCommand, wg_key_parse};
 use cvlan_core::rejection::Rejection;
 use cvlan_core::settings::Verdict;
+use cvlan_core::settings::drift::Slot;
 use cvlan_core::state::ledger::Entry;
 use cvlan_core::state::{Cvlan, Node, Status};
 use cvlan_proto::v1::{self, event::Body, node_event::Kind};
@@ -42,16 +43,19 @@ pub(super) fn names_owner(planner: &Planner, node: &Node, owner: &str) -> bool {
     names.iter().flatten().any(|name| name == owner)
 }
 
+fn replace_key(planner: &mut Planner, node: &Node, key: WgKey) {
+    let issued = v1::NodeConfigIssued {
+        node_id: node.id.text(),
+        config: Some(Default::default()),
+        wg_public_key: Some(key.to_vec()),
+    };
+    planner.scratch.record(vec![fact(node.tenant, Kind::ConfigIssued(issued.into()))]);
+}
+
 /// Plans an existing node whose entry has a revoked key. The review of the plan decides whether a replaced key returns.
 fn plan_revoked_key(planner: &mut Planner, node: &Node, key: WgKey, revoked: &Entry) {
     if revoked.key.subject == node.id.text() {
-        let issued = v1::NodeConfigIssued {
-            node_id: node.id.text(),
-            config: Some(Default::default()),
-            wg_public_key: Some(key.to_vec()),
-        };
-        planner.scratch.record(vec![fact(node.tenant, Kind::ConfigIssued(issued.into()))]);
-        return;
+        return replace_key(planner, node, key);
     }
     let detail = format!(
         "the key in the file is revoked, and another device has this name; {}",
@@ -85,6 +89,16 @@ pub(super) fn plan_keys(planner: &mut Planner, settings: &v1::Settings) -> Resul
                 planner.original.ledger.of_wg_key(&key).filter(|it| it.is_pinned).cloned()
             {
                 plan_revoked_key(planner, &current, key, &revoked);
+                continue;
+            }
+            // A command has deleted the device, and added another under its name.
+            let name = &planner.original.nodes.get(&current.id).unwrap_or(&current).name;
+            let is_free = planner.scratch.state.node_by_key(&key).is_none();
+            if is_free
+                && current.is_device()
+                && planner.fails_as_drift(&Slot::node(current.cvlan, name), "key")
+            {
+                replace_key(planner, &current, key);
                 continue;
             }
             let remedy = "keep that value; a new key comes from the device's owner, or from `cvlanctl node config`";

@@ -1,5 +1,6 @@
 //! The working state of one plan: a copy of the tenant, the notes, and lookups by name.
 
+use crate::document::entries::EntryId;
 use crate::document::export::{node_name, owner_name};
 use crate::document::path::{Path, split_node_name};
 use cvlan_core::Command;
@@ -8,6 +9,7 @@ use cvlan_core::auth::access::tenant_unknown;
 use cvlan_core::id::{CvlanId, NodeId, TenantId};
 use cvlan_core::machine::Context;
 use cvlan_core::rejection::Rejection;
+use cvlan_core::settings::drift::Slot;
 use cvlan_core::settings::{CHANGES_MAX, ResourceKind, Scratch, diff};
 use cvlan_core::settings::{Intent, Verdict};
 use cvlan_core::state::ledger::{Entry, Setting, Source};
@@ -38,6 +40,8 @@ pub(super) struct Planner {
     pub intent: Intent,
     pub accepts_machines: bool,
     pub renumbers: bool,
+    /// With `failOnDrift`: the events of the edits that the plan may overwrite.
+    pub overwritable: Option<BTreeSet<u64>>,
     pub outline: u64,
     /// The valid values of `seen` and `alsoSeen`, by the id of the node or user.
     pub seen: BTreeMap<String, BTreeSet<u64>>,
@@ -45,6 +49,8 @@ pub(super) struct Planner {
     pub listed_routes: BTreeSet<Setting>,
     /// The document's DNS records, and whether each has a complete list of targets.
     pub listed_records: BTreeMap<Setting, bool>,
+    /// The key that an export gives each of the document's DNS records and domains.
+    pub exported_dns_keys: BTreeMap<EntryId, String>,
     /// The tenant before the plan.
     pub original: Arc<TenantState>,
     pub notes: Vec<v1::ChangeNote>,
@@ -74,10 +80,12 @@ impl Planner {
             intent: Intent::default(),
             accepts_machines: false,
             renumbers: false,
+            overwritable: None,
             outline: 0,
             seen: BTreeMap::new(),
             listed_routes: BTreeSet::new(),
             listed_records: BTreeMap::new(),
+            exported_dns_keys: BTreeMap::new(),
             next_id: first_id.as_u128(),
         })
     }
@@ -239,10 +247,25 @@ impl Planner {
         entry.is_acknowledged && (is_own || !entry.is_revocation())
     }
 
+    pub fn fails_on_drift(&self) -> bool {
+        self.overwritable.is_some()
+    }
+
+    /// Returns true if a change of this field is certain to fail as drift. The planner then makes even a change that it would
+    /// refuse, because that failure names the edit and its remedy.
+    pub fn fails_as_drift(&self, slot: &Slot, field: &str) -> bool {
+        let edits = slot.edits_of(&self.original.ledger, field);
+        self.overwritable
+            .as_ref()
+            .is_some_and(|named| edits.iter().any(|it| !named.contains(&it.event)))
+    }
+
     pub fn verdict(&self, entry: &Entry) -> Verdict {
         match (self.was_applied_with(entry) || self.has_seen(entry), entry.is_revocation()) {
             (true, true) => Verdict::Undo,
             (true, false) => Verdict::Named,
+            // The check for drift judges edits by their values.
+            (false, false) if self.fails_on_drift() => Verdict::Named,
             (false, _) => self.intent.verdict(entry),
         }
     }

@@ -4,6 +4,7 @@ use crate::document::export::seen_of_node;
 use crate::document::nodes::names_owner;
 use crate::document::path::{Section, split_node_name};
 use crate::document::planner::{GATEWAY_NODE, NEW_GATEWAY, Planner};
+use crate::document::renamed::renamed_to;
 use cvlan_core::Command;
 use cvlan_core::cvlan::CvlanCommand;
 use cvlan_core::group::GroupCommand;
@@ -22,7 +23,8 @@ pub(super) fn rename_cvlans(
 ) -> Result<(), Rejection> {
     let cvlans = &settings.cvlans;
     let renames = cvlans.iter().filter_map(|(name, it)| Some((name.as_str(), it.was.clone()?)));
-    rename_section(planner, Section::Cvlans, renames.collect(), |name| cvlans.contains_key(name))
+    let renames = with_undone_renames(planner, Section::Cvlans, cvlans, renames.collect());
+    rename_section(planner, Section::Cvlans, renames, |name| cvlans.contains_key(name))
 }
 
 pub(super) fn rename_nodes_and_groups(
@@ -30,7 +32,7 @@ pub(super) fn rename_nodes_and_groups(
     settings: &v1::Settings,
 ) -> Result<(), Rejection> {
     let v1::Settings { nodes, groups, .. } = settings;
-    let mut renames = node_renames(settings)?;
+    let mut renames = with_undone_renames(planner, Section::Nodes, nodes, node_renames(settings)?);
     // `was` must not give a server's name to a node that chose the old one.
     renames.retain(|new, old| {
         if let Some(cvlan) = old.strip_suffix(NEW_GATEWAY) {
@@ -45,7 +47,30 @@ pub(super) fn rename_nodes_and_groups(
     });
     rename_section(planner, Section::Nodes, renames, |name| nodes.contains_key(name))?;
     let renames = groups.iter().filter_map(|(name, it)| Some((name.as_str(), it.was.clone()?)));
-    rename_section(planner, Section::Groups, renames.collect(), |name| groups.contains_key(name))
+    let renames = with_undone_renames(planner, Section::Groups, groups, renames.collect());
+    rename_section(planner, Section::Groups, renames, |name| groups.contains_key(name))
+}
+
+/// With `failOnDrift`, an entry still means its resource after a command has renamed that. The plan renames it back, which
+/// counts as drift.
+fn with_undone_renames<'d, E>(
+    planner: &Planner,
+    section: Section,
+    entries: &'d BTreeMap<String, E>,
+    mut renames: Renames<'d>,
+) -> Renames<'d> {
+    let is_missing = |name: &&String| planner.fails_on_drift() && !exists(planner, section, name);
+    for name in entries.keys().filter(is_missing) {
+        let was = renames.get(name.as_str());
+        let current = [name].into_iter().chain(was).find_map(|it| renamed_to(planner, section, it));
+        renames
+            .extend(current.filter(|it| !entries.contains_key(it)).map(|it| (name.as_str(), it)));
+    }
+    renames
+}
+
+fn exists(planner: &Planner, section: Section, name: &str) -> bool {
+    command(planner, section, name, name).is_some()
 }
 
 /// A node's `was` is `NAME` or `CVLAN/NAME`, with either name of its own CVLAN.
@@ -75,9 +100,9 @@ fn rename_section(
 ) -> Result<(), Rejection> {
     renames.retain(|new, old| new != old);
     check_unambiguous(section, &renames)?;
-    let exists = |planner: &Planner, name: &str| command(planner, section, name, name).is_some();
     // A chain starts at a free name, and each rename releases the name for the next.
-    let free: Vec<&str> = renames.keys().copied().filter(|new| !exists(planner, new)).collect();
+    let free: Vec<&str> =
+        renames.keys().copied().filter(|new| !exists(planner, section, new)).collect();
     for first in free {
         let mut next = renames.remove_entry(first);
         while let Some((new, old)) = next {
@@ -87,7 +112,7 @@ fn rename_section(
         }
     }
     // A listed old name is a resource of its own, which an earlier apply created or renamed.
-    match renames.iter().find(|(_, old)| !is_listed(old) && exists(planner, old)) {
+    match renames.iter().find(|(_, old)| !is_listed(old) && exists(planner, section, old)) {
         Some((new, old)) => Err(section
             .entry(new)
             .field("was")

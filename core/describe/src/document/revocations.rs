@@ -103,8 +103,12 @@ pub(super) fn review(
         plan.notes.extend(items.iter().filter_map(|it| addition_note(planner, it)));
         let items: Vec<_> =
             items.iter().take(ACKNOWLEDGED_MAX).map(|(key, seq)| key.to_reference(*seq)).collect();
-        plan.basis.acknowledged = (!items.is_empty() || !plan.items.is_empty())
-            .then_some(v1::LedgerReferences { items, outline: planner.outline, checked_drift: None });
+        plan.basis.acknowledged =
+            (!items.is_empty() || !plan.items.is_empty()).then_some(v1::LedgerReferences {
+                items,
+                outline: planner.outline,
+                checked_drift: None,
+            });
     }
     Ok(plan)
 }

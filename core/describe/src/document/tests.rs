@@ -61,6 +61,7 @@ impl Documents for World {
         };
         let state = self.planning_state(tenant);
         plan(&state, &context, tenant, request, shows_users, Rng(self.seq).uuid())
+            .map_err(|it| it.rejection)
     }
 
     /// Applies a document to tenant 1, and checks that a second plan is empty. Returns the changes and the notes, sorted.
@@ -482,6 +483,7 @@ fn a_copy_gets_the_name_and_tags_of_the_gateway_once_it_has_one() {
     old.ok(node_create(1, 1, 2, "gateway"));
     assert!(old.apply_document(&document).is_empty());
     old.ok(own::set_node(90, json!({"name": "core"})));
-    old.apply_document(&document);
+    assert_eq!(old.plan(tenant(1), &document, true).unwrap_err().code, "change_conflict");
+    old.apply_document(&request(json!({"nodes": json!(document.settings)["nodes"]}), &[]));
     assert_eq!(&*old.stored_node(2).name, "gateway");
 }

@@ -60,6 +60,15 @@ impl Export {
     }
 }
 
+/// Formats some entries of a document, without the sections and lists that have none.
+pub fn partial_text(settings: &v1::Settings) -> Result<String, Failure> {
+    let mut sections = sections(serde_json::json!(settings), Format::Yaml)?;
+    for (_, policy) in sections.iter_mut().filter(|(name, _)| *name == "policy") {
+        policy.as_object_mut().into_iter().for_each(|it| it.retain(|_, list| !is_empty(list)));
+    }
+    Ok(sections.iter().filter(|(_, value)| !is_empty(value)).map(format_section).collect())
+}
+
 fn write_file(path: &Path, text: &str) -> Result<(), Failure> {
     write_atomically(path, text)?;
     print_message(&sanitize(&format!("wrote {}", path.display())));
@@ -146,9 +155,12 @@ fn is_empty(value: &Value) -> bool {
 fn section_text((name, value): &(&str, Value)) -> String {
     let mut value = value.clone();
     let are_all_off = *name == "cvlans" && prepare_switches(&mut value);
-    let value = &value;
+    let text = format_section(&(name, value));
+    if are_all_off { format!("{text}  {ALL_OFF}\n") } else { text }
+}
 
-    let mut lines: Vec<String> = match value {
+fn format_section((name, value): &(&str, Value)) -> String {
+    let lines: Vec<String> = match value {
         _ if is_empty(value) => return format!("{name}: {}\n", flow(value)),
         _ if *name == "policy" => yaml::lines(value),
         Value::Object(entries) => entries
@@ -157,7 +169,6 @@ fn section_text((name, value): &(&str, Value)) -> String {
             .collect(),
         _ => value.as_array().into_iter().flatten().map(|it| format!("- {}", flow(it))).collect(),
     };
-    lines.extend(are_all_off.then(|| ALL_OFF.to_owned()));
     let text = format!("{name}:\n  {}\n", lines.join("\n  "));
     // They occur only in quoted strings. The reader would take U+FFFD for a wrong encoding, and YAML forbids the others.
     ['\u{fffd}', '\u{fffe}', '\u{ffff}']

@@ -1,5 +1,6 @@
 //! `cvlanctl export`, `plan` and `apply`: a tenant's settings as YAML files.
 
+mod drift;
 mod entry;
 pub mod export;
 mod extension;

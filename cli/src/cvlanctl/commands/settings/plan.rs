@@ -8,6 +8,7 @@ use crate::commands::change_plan::{
 };
 use crate::commands::policy::replay::ReplayOption;
 use crate::commands::policy::request::PolicyClient;
+use crate::commands::settings::drift;
 use crate::commands::settings::files::{SourceMap, invalid, parse, read_sources};
 use crate::commands::settings::plan_file::PlanFile;
 use crate::failure::{DIFFERS, Failure};
@@ -26,15 +27,16 @@ Examples:
   cvlanctl export --out acme/
   cvlanctl plan acme/                       changes, and who gains access
   cvlanctl plan acme/ --replay 30d          the recorded traffic that it blocks
-  cvlanctl plan acme/ --prune --out plan.json
+  cvlanctl plan acme/ --prune --fail-on-drift --out plan.json
   cvlanctl apply plan.json
 
-Exit status: 0 no difference, 3 the tenant differs, 1 error, 2 usage error.";
+Exit status: 0 no difference, 3 the tenant differs, 1 error or drift, 2 usage error.";
 
 const APPLY_EXAMPLES: &str = "\
 Examples:
   cvlanctl apply acme.yaml                  shows the plan, then asks
-  cvlanctl apply acme/ --prune --keep-restrictions --yes --reason 'ticket 4711'
+  cvlanctl apply acme/ --prune --fail-on-drift --yes --reason 'ticket 4711'
+  cvlanctl apply acme/ --prune --fail-on-drift --overwrite 41
   cvlanctl apply plan.json --yes            saved by `cvlanctl plan --out`
 
 Resources and fields that the files do not list stay unchanged. Revocations stay too: a node that was disabled after the export is not enabled again.
@@ -49,6 +51,13 @@ struct Input {
     /// never to enrolled machines
     #[arg(long)]
     prune: bool,
+    /// Fail if the files would overwrite a setting that was changed outside them, such as in the web UI, since they
+    /// last agreed with the tenant
+    #[arg(long, conflicts_with = "keep_restrictions")]
+    fail_on_drift: bool,
+    /// Discard the edits of these events, which --fail-on-drift has listed
+    #[arg(long, value_name = "EVENT", num_args = 1.., value_delimiter = ',', requires = "fail_on_drift")]
+    overwrite: Vec<u64>,
     /// Fail if more than N pairs of machines lose access
     #[arg(long, value_name = "N")]
     max_lost: Option<u64>,
@@ -99,7 +108,10 @@ impl Input {
     async fn open(self, global: &Global) -> Result<Submission, Failure> {
         let sources = read_sources(&self.files)?;
         let saved = sources.iter().find(|source| PlanFile::is_plan(source));
+        let saved = saved.map(PlanFile::parse).transpose()?;
         let alters_plan = self.prune
+            || self.fail_on_drift && saved.as_ref().is_some_and(|it| !it.request.fail_on_drift())
+            || !self.overwrite.is_empty()
             || self.accept_machines
             || self.renumber
             || self.safeguards.undo_revocations().is_some()
@@ -110,12 +122,12 @@ impl Input {
                  --prune; pass those to `cvlanctl plan`, and save a new plan",
             ));
         }
-        let saved = saved.map(PlanFile::parse).transpose()?;
         let (mut request, sources) = match &saved {
             Some(saved) => (saved.request.clone(), SourceMap::default()),
             None => {
                 let (settings, sources) = parse(&sources)?;
                 let prune = if self.prune { sources.pruned_sections()? } else { Vec::new() };
+                let overwrite = Vec::from_iter(self.overwrite.iter().map(u64::to_string));
                 (
                     v1::ApplyRequest {
                         settings: Some(settings),
@@ -123,6 +135,8 @@ impl Input {
                         undo_revocations: self.safeguards.undo_revocations(),
                         keep_restrictions: self.safeguards.keep_restrictions(),
                         refuse_unchecked: self.safeguards.refuse_unchecked(),
+                        fail_on_drift: self.fail_on_drift.then_some(true),
+                        overwrite: (!overwrite.is_empty()).then(|| overwrite.into()),
                         accept_machines: self.accept_machines.then_some(true),
                         renumber: self.renumber.then_some(true),
                         ..Default::default()
@@ -151,7 +165,7 @@ impl Input {
 
 impl Submission {
     /// Posts the request to `plan` or `apply`. The next request repeats exactly the returned plan.
-    async fn send<O>(&mut self) -> Result<v1::ChangePlan, Failure>
+    async fn send<O>(&mut self, global: &Global) -> Result<v1::ChangePlan, Failure>
     where
         O: Routed<Request = v1::ApplyRequest, Response = v1::ChangePlan>,
     {
@@ -172,7 +186,8 @@ impl Submission {
         } else {
             self.client.call_json(route(), body).await
         };
-        let plan = response.map_err(|failure| self.sources.locate(failure))?.message;
+        let explain = |failure| drift::report(global, self.sources.locate(failure));
+        let plan = response.map_err(explain)?.message;
         self.request.planned_at.clone_from(&plan.planned_at);
         Ok(plan)
     }
@@ -188,7 +203,7 @@ impl Plan {
     pub async fn run(self, global: &Global) -> Result<(), Failure> {
         self.out.as_deref().map(check_target).transpose()?;
         let mut submission = self.input.open(global).await?;
-        let mut plan = submission.send::<SettingsPlan>().await?;
+        let mut plan = submission.send::<SettingsPlan>(global).await?;
         if matches!(global.output, Format::Table | Format::Wide) {
             submission.expand_scans(&mut plan);
         }
@@ -210,14 +225,14 @@ impl Apply {
     pub async fn run(self, global: &Global) -> Result<(), Failure> {
         let mut submission = self.input.open(global).await?;
         let is_saved = !submission.request.planned_at.is_empty();
-        let mut plan = submission.send::<SettingsPlan>().await?;
+        let mut plan = submission.send::<SettingsPlan>(global).await?;
         if ask_to_keep_restrictions(&plan, !self.yes && !is_saved)? {
             submission.request.keep_restrictions = Some(true);
-            plan = submission.send::<SettingsPlan>().await?;
+            plan = submission.send::<SettingsPlan>(global).await?;
         }
         if plan.changes.is_empty() {
             // The controller records the revocations and the names that the files have. A reader may still run this.
-            match submission.send::<SettingsApply>().await {
+            match submission.send::<SettingsApply>(global).await {
                 Err(failure) if !["forbidden", "change_conflict"].contains(&&*failure.code) => {
                     return Err(failure);
                 }
@@ -240,7 +255,7 @@ impl Apply {
         }
         let changes = plural(plan.changes.len(), "change");
         confirm(&format!("apply {changes} to tenant {}", submission.tenant.slug), self.yes)?;
-        let applied = submission.send::<SettingsApply>().await?;
+        let applied = submission.send::<SettingsApply>(global).await?;
         if !is_table {
             return print_plan(global, &applied);
         }

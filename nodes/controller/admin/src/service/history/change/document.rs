@@ -4,7 +4,6 @@ use super::ledger::with_complete_ledger;
 use crate::service::call::{Call, CallContext, Reply};
 use crate::service::history::change::commit::{Proposal, commit, planning_context, planning_head};
 use crate::service::policy::traffic::ReplayRequest;
-use cvlan_core::Rejection;
 use cvlan_core::State;
 use cvlan_core::auth::access::{Permission, permit, tenant_unknown};
 use cvlan_core::change::Origin;
@@ -17,6 +16,7 @@ use cvlan_core::settings::Plan;
 use cvlan_describe::document::{self, carrier};
 use cvlan_operations as op;
 use cvlan_proto::v1;
+use cvlan_raft::Head;
 use cvlan_runtime::base::analysis_pool::Lane;
 use cvlan_runtime::base::clock::now_ms;
 use cvlan_runtime::base::problem::Problem;
@@ -122,6 +122,7 @@ async fn plan_and_apply(
     };
 
     let state = with_complete_ledger(app, caller.session.tenant(), &base, tenant, Seq(0)).await?;
+    job.check_later_drift(app, caller, Lane::of_change(dry_run), &base).await?;
     let plan = job.run(app, Lane::of_change(dry_run), state).await?;
 
     commit(
@@ -142,6 +143,7 @@ async fn plan_and_apply(
     .await
 }
 
+#[derive(Clone)]
 struct PlanJob {
     context: Context,
     tenant: TenantId,
@@ -153,6 +155,29 @@ struct PlanJob {
 }
 
 impl PlanJob {
+    /// A saved plan is computed from an earlier state, which lacks the edits that were made since.
+    async fn check_later_drift(
+        &self,
+        app: &App,
+        caller: &Caller,
+        lane: Lane,
+        base: &Head<State>,
+    ) -> Result<(), Problem> {
+        if !self.request.fail_on_drift() {
+            return Ok(());
+        }
+        let newest = app.newest_head().await?;
+        if newest.seq == base.seq {
+            return Ok(());
+        }
+        let state =
+            with_complete_ledger(app, caller.session.tenant(), &newest, self.tenant, Seq(0))
+                .await?;
+        let job =
+            Self { context: planning_context(app, &newest), is_permanent: false, ..self.clone() };
+        job.run(app, lane, state).await.map(drop)
+    }
+
     async fn run(self, app: &App, lane: Lane, state: State) -> Result<Plan, Problem> {
         let planned = app.analyses.run(self.tenant, lane, move || {
             let plan = self.plan(&state, &self.context)?;
@@ -174,8 +199,9 @@ impl PlanJob {
         planned.await?
     }
 
-    fn plan(&self, state: &State, context: &Context) -> Result<Plan, Rejection> {
+    fn plan(&self, state: &State, context: &Context) -> Result<Plan, Problem> {
         document::plan(state, context, self.tenant, &self.request, self.shows_users, self.first_id)
+            .map_err(|error| Problem { drift: error.drift, ..error.rejection.into() })
     }
 }
 

@@ -1,0 +1,83 @@
+//! Prints why `--fail-on-drift` has stopped a plan, and the lines that make the files agree with the tenant.
+
+use super::export::partial_text;
+use crate::Global;
+use crate::failure::Failure;
+use crate::output::diff::diff_lines;
+use crate::output::print::{Format, document, lines, sanitize};
+use cvlan_core::name::plural;
+use cvlan_proto::v1;
+use serde_json::json;
+
+/// Maximum number of events in the hint.
+const HINTED_MAX: usize = 20;
+
+/// Prints the drift of a failure, if it has any, and returns the failure with a hint.
+pub fn report(global: &Global, mut failure: Failure) -> Failure {
+    let Some(drift) = failure.drift.take() else { return failure };
+    let printed = match global.output {
+        Format::Json | Format::Yaml => document(global.output, &json!({"drift": drift})),
+        Format::Table | Format::Wide | Format::Name => report_lines(&drift).and_then(lines),
+    };
+    // A closed pipe must not turn the failure into exit status 0.
+    if let Err(error) = printed
+        && !error.is_broken_pipe()
+    {
+        return error;
+    }
+    let events = drift.edits.iter().take(HINTED_MAX).map(|it| it.event.to_string());
+    let more = (drift.edits.len() > HINTED_MAX).then(|| "…".to_owned());
+    let events = Vec::from_iter(events.chain(more)).join(" ");
+    failure.hint(format!(
+        "change the files as shown, or plan with `--overwrite {events}` to discard the edits"
+    ))
+}
+
+fn report_lines(drift: &v1::Drift) -> Result<Vec<String>, Failure> {
+    let mut lines = Vec::new();
+    for edit in &drift.edits {
+        lines.push(sanitize(&format!("{}; the files would undo it:", origin(edit))));
+        lines.extend(edit.changes.iter().flat_map(diff_lines));
+        lines.extend(
+            (edit.omitted > 0)
+                .then(|| format!("and {}", plural(edit.omitted as usize, "more resource"))),
+        );
+        lines.push(String::new());
+    }
+    if drift.omitted > 0 {
+        lines.extend([
+            format!("and {}", plural(drift.omitted as usize, "more edit")),
+            String::new(),
+        ]);
+    }
+    for (heading, settings) in [
+        ("# To keep the edits, remove these entries from the files:", &drift.remove),
+        (
+            "# To keep the edits, put these entries into the files, in place of any with the same name:",
+            &drift.put,
+        ),
+    ] {
+        let text = settings.as_ref().map(partial_text).transpose()?.unwrap_or_default();
+        if !text.is_empty() {
+            lines.push(heading.to_owned());
+            lines.extend(text.lines().map(str::to_owned));
+            lines.push(String::new());
+        }
+    }
+    Ok(lines)
+}
+
+/// `Event 12 by ann at 2027-01-03 11:53:28Z, reason: stolen`.
+fn origin(edit: &v1::DriftEdit) -> String {
+    let part = |prefix: &str, text: &str| {
+        if text.is_empty() { String::new() } else { format!("{prefix}{text}") }
+    };
+    let time = edit.time.as_ref().map(|it| it.to_utc_text()).unwrap_or_default();
+    format!(
+        "Event {}{}{}{}",
+        edit.event,
+        part(" by ", &edit.author),
+        part(" at ", &time),
+        part(", reason: ", &edit.reason)
+    )
+}

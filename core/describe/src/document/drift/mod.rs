@@ -1,0 +1,181 @@
+//! `failOnDrift`: a plan fails if it would overwrite a setting that was changed outside the files since they last agreed with
+//! the tenant. `cvlan_core::settings::drift` records those changes.
+
+mod agreement;
+mod lines;
+#[cfg(test)]
+mod property_tests;
+#[cfg(test)]
+mod tests;
+
+pub(super) use agreement::acknowledge;
+
+use crate::document::PlanError;
+use crate::document::path::invalid;
+use crate::document::planner::Planner;
+use cvlan_core::machine::Context;
+use cvlan_core::name::plural;
+use cvlan_core::rejection::{Rejection, level_needed};
+use cvlan_core::rules::{LEVEL_12, timestamp};
+use cvlan_core::settings::drift::{DriftEntry, Overwrite, overwrites};
+use cvlan_core::settings::{Lookup, Plan, SettingNames};
+use cvlan_core::state::State;
+use cvlan_core::state::ledger::Entry;
+use cvlan_proto::v1::{self, FieldChange, ResourceChange};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Maximum number of edits in a report.
+const EDITS_MAX: usize = 1_000;
+/// Maximum number of resources that a report shows for one edit.
+const RESOURCES_MAX: usize = 20;
+/// Maximum number of edits in the rejection's sentence.
+const NAMED_MAX: usize = 3;
+
+/// The events that the plan may overwrite; `None` if the request does not check for drift.
+pub(super) fn parse_options(
+    request: &v1::ApplyRequest,
+    context: &Context,
+) -> Result<Option<BTreeSet<u64>>, Rejection> {
+    if !request.fail_on_drift() {
+        let is_stray = request.overwrite.is_some();
+        return if is_stray {
+            Err(invalid("`overwrite` requires `failOnDrift`"))
+        } else {
+            Ok(None)
+        };
+    }
+    if request.keep_restrictions() {
+        return Err(invalid("`failOnDrift` and `keepRestrictions` exclude each other; remove one"));
+    }
+    level_needed(context.level, LEVEL_12)?;
+    let parse = |text: String| {
+        text.parse()
+            .map_err(|_| invalid(format!("`overwrite`: {text:?} is not the number of an event")))
+    };
+    let texts = request.overwrite.clone().into_iter().flat_map(Vec::<String>::from);
+    texts.map(parse).collect::<Result<_, _>>().map(Some)
+}
+
+/// An item of the plan, with its parts that overwrite an edit which the caller has not named.
+struct Conflict<'p> {
+    item: &'p ResourceChange,
+    overwrites: Vec<Overwrite>,
+}
+
+/// Fails if the reviewed plan overwrites an edit that is not among `named`.
+pub(super) fn check(
+    planner: &Planner,
+    request: &v1::ApplyRequest,
+    before: (&State, &Context),
+    plan: &Plan,
+    named: &BTreeSet<u64>,
+) -> Result<(), PlanError> {
+    let (state, context) = before;
+    let lookup = Lookup::new(state, planner.tenant_id)?;
+    // The plan undoes a revocation only if the caller has asked for that.
+    let undone = BTreeSet::from_iter(&plan.basis.undone);
+    let is_named = |it: &DriftEntry| named.contains(&it.event) || undone.contains(&it.entry.seq.0);
+    let conflicts = Vec::from_iter(plan.items.iter().map(|item| {
+        let mut overwrites = overwrites(lookup, item);
+        overwrites.iter_mut().for_each(|it| it.edits.retain(|edit| !is_named(edit)));
+        overwrites.retain(|it| !it.edits.is_empty());
+        Conflict { item, overwrites }
+    }));
+    if conflicts.iter().all(|it| it.overwrites.is_empty()) {
+        return Ok(());
+    }
+
+    let states = [state, &planner.scratch.state];
+    let names = SettingNames {
+        states: &states,
+        tenant: planner.tenant_id,
+        shows_users: planner.shows_users,
+    };
+    let mut drift = list_edits(&conflicts, &names);
+    let rest = Vec::from_iter(conflicts.iter().filter_map(Conflict::rest));
+    let patch = lines::patch(planner, request, (state, context), &rest)?;
+    drift.put = Some(patch.put);
+    drift.remove = Some(patch.remove);
+    Err(PlanError { rejection: rejection(&drift), drift: Some(Box::new(drift)) })
+}
+
+impl Conflict<'_> {
+    /// The item without the parts that overwrite edits; `None` if nothing is left.
+    fn rest(&self) -> Option<ResourceChange> {
+        let mut withheld = BTreeMap::<&str, BTreeSet<&String>>::new();
+        for overwrite in &self.overwrites {
+            let FieldChange { field, before, after, .. } = overwrite.change.as_ref()?;
+            withheld.entry(field).or_default().extend(before.iter().chain(after));
+            // A rule has either list, never both.
+            if ["allow", "deny"].contains(&field.as_str()) {
+                withheld.extend(["allow", "deny"].map(|it| (it, BTreeSet::new())));
+            }
+        }
+        let mut item = self.item.clone();
+        item.fields.retain_mut(|it| {
+            let Some(members) = withheld.get(it.field.as_str()) else { return true };
+            it.before.retain(|member| !members.contains(member));
+            it.after.retain(|member| !members.contains(member));
+            it.is_set && !(it.before.is_empty() && it.after.is_empty())
+        });
+        (!item.fields.is_empty()).then_some(item)
+    }
+
+    /// The parts of the item that overwrite the command with this first event.
+    fn against(&self, event: u64) -> ResourceChange {
+        let own = self.overwrites.iter().filter(|it| it.edits.iter().any(|it| it.event == event));
+        let mut fields = Vec::<FieldChange>::new();
+        for overwrite in own {
+            let Some(change) = overwrite.change.clone() else { return self.item.clone() };
+            match fields.last_mut().filter(|it| it.field == change.field) {
+                Some(set) => {
+                    set.before.extend(change.before);
+                    set.after.extend(change.after);
+                }
+                None => fields.push(change),
+            }
+        }
+        ResourceChange { fields, ..self.item.clone() }
+    }
+}
+
+fn list_edits(conflicts: &[Conflict<'_>], names: &SettingNames<'_>) -> v1::Drift {
+    let mut by_event = BTreeMap::<u64, (&Entry, BTreeSet<usize>)>::new();
+    for (index, conflict) in conflicts.iter().enumerate() {
+        for edit in conflict.overwrites.iter().flat_map(|it| &it.edits) {
+            by_event.entry(edit.event).or_insert((&edit.entry, BTreeSet::new())).1.insert(index);
+        }
+    }
+    let visible = |text: &String| if names.shows_users { text.clone() } else { String::new() };
+    let edits = by_event.iter().take(EDITS_MAX).map(|(event, (entry, indexes))| {
+        let shown = indexes.iter().take(RESOURCES_MAX).filter_map(|at| conflicts.get(*at));
+        v1::DriftEdit {
+            event: *event,
+            time: (entry.time_ms > 0).then(|| timestamp(entry.time_ms)),
+            author: visible(&entry.author),
+            reason: visible(&entry.reason),
+            changes: shown.map(|it| names.display(&it.against(*event))).collect(),
+            omitted: indexes.len().saturating_sub(RESOURCES_MAX) as u32,
+        }
+    });
+    v1::Drift {
+        edits: edits.collect(),
+        omitted: by_event.len().saturating_sub(EDITS_MAX) as u32,
+        ..Default::default()
+    }
+}
+
+fn rejection(drift: &v1::Drift) -> Rejection {
+    let count = drift.edits.len() + drift.omitted as usize;
+    let events = drift.edits.iter().take(NAMED_MAX).map(|it| match it.author.as_str() {
+        "" => format!("event {}", it.event),
+        author => format!("event {} by {author}", it.event),
+    });
+    let events = Vec::from_iter(events.chain((count > NAMED_MAX).then(|| "…".to_owned())));
+    let detail = format!(
+        "the files would overwrite {} made outside them ({}), so nothing was applied",
+        plural(count, "edit"),
+        events.join(", ")
+    );
+    Rejection::conflict("drift", detail)
+}

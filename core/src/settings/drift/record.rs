@@ -1,0 +1,313 @@
+//! Maintains the stacks of edits. It compares the resource that an event names, before and after that event.
+
+use super::{DriftEntry, EXISTENCE, NAME, PartChange, Slot, Version};
+use super::{adopt_older_edits, split_into_parts};
+use crate::event::{LEVEL_12, tenant_of};
+use crate::fold::{self, time_ms};
+use crate::id::{CommandId, Seq};
+use crate::nouns::node::subject_of;
+use crate::policy::rule::Policy;
+use crate::settings::fields::{Fields, ResourceKind};
+use crate::settings::policy::rule_of;
+use crate::settings::policy_parts::differing_parts;
+use crate::settings::resource::Lookup;
+use crate::state::State;
+use crate::state::ledger::{Entry, EntryKey, EntryKind, Ledger};
+use cvlan_proto::v1::{self, Event, event::Body};
+use cvlan_proto::v1::{change_event, cvlan_event, gateway_event, group_event, name_event};
+use cvlan_proto::v1::{node_event, route_event, site_event, user_event};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// Maximum number of edits of one setting. The oldest and the newest ones stay.
+const STACK_MAX: usize = 32;
+/// No file writes these fields.
+const UNWRITTEN: [&str; 6] =
+    ["cvlan", "owner", "awaitsApproval", "replacedByToken", "source", "approved"];
+
+/// Applies an event to the state, and records the drift that it causes or ends.
+pub(crate) fn apply_and_record(state: &mut State, event: &Event) {
+    let target = event.body.as_ref().filter(|_| state.system.feature_level >= LEVEL_12);
+    let Some(target) = target.and_then(|body| Target::of(body, event)) else {
+        return fold::apply(state, event);
+    };
+    let tenant = tenant_of(event);
+    adopt_older_edits(state, tenant);
+    if let Some(tenant) = state.tenant_mut(tenant) {
+        Recorder { ledger: Arc::make_mut(&mut tenant.ledger), event }.begin();
+    }
+
+    let before = Lookup::new(state, tenant).ok().map(|it| target.read(it));
+    fold::apply(state, event);
+    let after = Lookup::new(state, tenant).ok().map(|it| target.read(it));
+    let Some((before, after)) = before.zip(after) else { return };
+    let Some(tenant) = state.tenant_mut(tenant) else { return };
+    let mut recorder = Recorder { ledger: Arc::make_mut(&mut tenant.ledger), event };
+    match (before, after) {
+        (Reading::Policy(old), Reading::Policy(new)) => recorder.record_policy(&old, &new),
+        (Reading::Resource(old), Reading::Resource(new)) => recorder.record(old, new),
+        _ => {}
+    }
+}
+
+/// What an event may change, of the settings that a file writes.
+enum Target<'e> {
+    /// The event only frames other events.
+    Nothing,
+    Policy,
+    /// The resource has one of these kinds.
+    Resource(&'static [ResourceKind], &'e str),
+}
+
+enum Reading {
+    Policy(Arc<Policy>),
+    Resource(Option<Version>),
+}
+
+impl<'e> Target<'e> {
+    fn of(body: &'e Body, event: &Event) -> Option<Self> {
+        use ResourceKind::{Cvlan, Domain, Gateway, Group, Name, Node, Route, Site, User};
+        let (kinds, id): (&'static [ResourceKind], &str) = match body {
+            Body::Change(_) => return Some(Self::Nothing),
+            Body::Policy(_) => return Some(Self::Policy),
+            Body::Node(e) => match e.kind.as_ref()? {
+                node_event::Kind::EndpointsChanged(_) if is_report(event) => return None,
+                kind => (&[Node], subject_of(kind)),
+            },
+            Body::Cvlan(e) => match e.kind.as_ref()? {
+                cvlan_event::Kind::Created(e) => (&[Cvlan], &e.cvlan_id),
+                cvlan_event::Kind::Updated(e) => (&[Cvlan], &e.cvlan_id),
+                cvlan_event::Kind::Deleted(e) => (&[Cvlan], &e.cvlan_id),
+            },
+            Body::Group(e) => match e.kind.as_ref()? {
+                group_event::Kind::Created(e) => (&[Group], &e.group_id),
+                group_event::Kind::Updated(e) => (&[Group], &e.group_id),
+                group_event::Kind::Deleted(e) => (&[Group], &e.group_id),
+            },
+            Body::Route(e) => match e.kind.as_ref()? {
+                route_event::Kind::Created(e) => (&[Route], &e.route_id),
+                route_event::Kind::Updated(e) => (&[Route], &e.route_id),
+                route_event::Kind::Deleted(e) => (&[Route], &e.route_id),
+            },
+            Body::Name(e) => match e.kind.as_ref()? {
+                name_event::Kind::Set(e) => (&[Name, Domain], &e.name_id),
+                name_event::Kind::Deleted(e) => (&[Name, Domain], &e.name_id),
+                name_event::Kind::Challenged(_) => return None,
+            },
+            Body::Gateway(e) => match e.kind.as_ref()? {
+                gateway_event::Kind::Set(e) => (&[Gateway], &e.cvlan_id),
+                gateway_event::Kind::Unset(e) => (&[Gateway], &e.cvlan_id),
+                _ => return None,
+            },
+            Body::Site(e) => match e.kind.as_ref()? {
+                site_event::Kind::Created(e) => (&[Site], &e.site_id),
+                site_event::Kind::Deleted(e) => (&[Site], &e.site_id),
+                _ => return None,
+            },
+            Body::User(e) => match e.kind.as_ref()? {
+                user_event::Kind::RoleChanged(e) => (&[User], &e.user_id),
+                user_event::Kind::Deleted(e) => (&[User], &e.user_id),
+                _ => return None,
+            },
+            Body::System(_)
+            | Body::Tenant(_)
+            | Body::Token(_)
+            | Body::ApiKey(_)
+            | Body::Provider(_)
+            | Body::Totp(_)
+            | Body::Webhook(_)
+            | Body::Member(_)
+            | Body::Vrouter(_)
+            | Body::Presence(_)
+            | Body::Rollout(_) => return None,
+        };
+        Some(Self::Resource(kinds, id))
+    }
+
+    fn read(&self, lookup: Lookup<'_>) -> Reading {
+        match self {
+            Self::Nothing => Reading::Resource(None),
+            Self::Policy => Reading::Policy(lookup.tenant.policy()),
+            Self::Resource(kinds, id) => {
+                Reading::Resource(kinds.iter().find_map(|kind| Version::read(lookup, *kind, id)))
+            }
+        }
+    }
+}
+
+/// Returns true if a machine or a vrouter has caused the event. Such an event is no edit.
+fn is_report(event: &Event) -> bool {
+    event.actor.as_ref().is_some_and(|it| ["node", "token", "vrouter"].contains(&&*it.kind))
+}
+
+/// Returns false for users, machines and users' devices. A file neither creates nor deletes them.
+fn is_creatable(Version { slot, fields, .. }: &Version) -> bool {
+    match slot.kind {
+        ResourceKind::Node => !fields.list("key").is_empty() && fields.list("owner").is_empty(),
+        kind => kind != ResourceKind::User,
+    }
+}
+
+struct Recorder<'a> {
+    ledger: &'a mut Ledger,
+    event: &'a Event,
+}
+
+impl Recorder<'_> {
+    /// Once a pipeline checks for drift, an apply without that check is an edit outside its files.
+    fn begin(&mut self) {
+        let record = self.ledger.drift.get_or_insert_default();
+        let command = CommandId::of(&self.event.command_id);
+        if record.command != command.0.as_bytes() {
+            record.command = command.0.as_bytes().to_vec();
+            record.first_seq = self.event.seq;
+            record.is_files = false;
+        }
+        let Some(Body::Change(v1::ChangeEvent {
+            kind: Some(change_event::Kind::Applied(applied)),
+        })) = &self.event.body
+        else {
+            return;
+        };
+        let is_checked = applied.acknowledged.as_ref().is_some_and(|it| it.checked_drift());
+        record.is_files = is_checked || !record.has_pipeline;
+        record.has_pipeline |= is_checked;
+        let references = applied.acknowledged.iter().flat_map(|it| &it.items);
+        for key in references.filter_map(EntryKey::from_reference) {
+            if key.kind == EntryKind::Drifted {
+                self.ledger.remove(&key);
+            }
+        }
+    }
+
+    fn is_edit(&self) -> bool {
+        !is_report(self.event) && self.ledger.drift.as_ref().is_some_and(|it| !it.is_files)
+    }
+
+    /// An expired rule counts as absent, so its removal is no edit.
+    fn record_policy(&mut self, before: &Policy, after: &Policy) {
+        let mut sides =
+            [differing_parts(before, Some(after)), differing_parts(after, Some(before))];
+        let keys = BTreeSet::from_iter(sides.iter().flat_map(|it| it.keys()).cloned());
+        for key @ (kind, id) in &keys {
+            let is_live = |fields: &Fields| {
+                fields.list("until").is_empty() || rule_of(id, fields).is_live(time_ms(self.event))
+            };
+            let [old, new] = sides.each_mut().map(|parts| {
+                parts.remove(key).filter(is_live).and_then(|it| Version::new(*kind, id, it))
+            });
+            self.record(old, new);
+        }
+    }
+
+    fn record(&mut self, old: Option<Version>, new: Option<Version>) {
+        use ResourceKind::{Cvlan, Group, Node};
+        match (old, new) {
+            (Some(old), Some(new)) if old.slot == new.slot => {
+                self.update(&new.slot, &old.fields, &new.fields)
+            }
+            (Some(old), Some(new)) if matches!(old.slot.kind, Cvlan | Group | Node) => {
+                self.rename(&old, &new.slot);
+                self.update(&new.slot, &old.fields, &new.fields);
+            }
+            (old, new) => {
+                old.iter().for_each(|it| self.delete(it));
+                new.iter().for_each(|it| self.create(it));
+            }
+        }
+    }
+
+    fn create(&mut self, new: &Version) {
+        if !self.is_edit() || !is_creatable(new) {
+            return self.remove(new.slot.entries(self.ledger));
+        }
+        // The edits of an earlier deletion have the values that the files know.
+        if self.record_existence(&new.slot, None) {
+            self.update(&new.slot, &Fields::default(), &new.fields);
+        }
+    }
+
+    fn delete(&mut self, old: &Version) {
+        if !self.is_edit() || !is_creatable(old) || old.slot.was_empty(self.ledger) {
+            return self.remove(old.slot.entries(self.ledger));
+        }
+        self.record_existence(&old.slot, Some(&old.id));
+        self.update(&old.slot, &old.fields, &Fields::default());
+    }
+
+    /// The edits follow the resource. The name that the files know keeps an entry, because they would create it again.
+    fn rename(&mut self, old: &Version, slot: &Slot) {
+        let is_known =
+            !old.slot.was_empty(self.ledger) && old.slot.stack(self.ledger, NAME).is_empty();
+        for edit in old.slot.entries(self.ledger).iter().filter_map(DriftEntry::of) {
+            if edit.part != EXISTENCE || edit.entry.values.is_empty() {
+                self.ledger.remove(&edit.entry.key);
+                let key = EntryKind::Drifted.key(slot.subject(&edit.part), edit.event);
+                self.ledger.insert(Entry { key, ..Entry::clone(&edit.entry) });
+            }
+        }
+        let mut ended = slot.stack(self.ledger, EXISTENCE);
+        ended.retain(|it| !self.is_edit() || it.values.contains(&old.id));
+        self.remove(ended);
+        if self.is_edit() && is_known {
+            self.push(&old.slot, EXISTENCE, vec![old.id.clone()]);
+        }
+    }
+
+    /// Returns true if the event cancels an earlier edit. Any id counts as the same resource.
+    fn record_existence(&mut self, slot: &Slot, old_id: Option<&String>) -> bool {
+        let is_cancelled = self.pop(slot, EXISTENCE, |value| value.is_empty() == old_id.is_some());
+        if !is_cancelled {
+            self.push(slot, EXISTENCE, Vec::from_iter(old_id.cloned()));
+        }
+        is_cancelled
+    }
+
+    fn update(&mut self, slot: &Slot, old: &Fields, new: &Fields) {
+        let mut fields = old.compare(new, slot.kind);
+        // A provider owns the users of its groups.
+        let has_source = !new.list("source").is_empty();
+        fields
+            .retain(|it| !UNWRITTEN.contains(&&*it.field) && !(has_source && it.field == "users"));
+        for PartChange { part, change } in split_into_parts(fields) {
+            let field = slot.kind.field(&change.field);
+            if !self.is_edit() {
+                self.remove(slot.stack(self.ledger, &part));
+            } else if !self.pop(slot, &part, |value| field.is_same(value, &change.after)) {
+                self.push(slot, &part, change.before);
+            }
+        }
+    }
+
+    /// Removes the edit that replaced this value, and all later ones. Returns false if there is none.
+    fn pop(&mut self, slot: &Slot, part: &str, is_value: impl Fn(&[String]) -> bool) -> bool {
+        let mut stack = slot.stack(self.ledger, part);
+        let Some(first) = stack.iter().position(|it| is_value(&it.values)) else { return false };
+        self.remove(stack.split_off(first));
+        true
+    }
+
+    fn push(&mut self, slot: &Slot, part: &str, values: Vec<String>) {
+        let first_seq = self.ledger.drift.as_ref().map_or(self.event.seq, |it| it.first_seq);
+        let key = EntryKind::Drifted.key(slot.subject(part), first_seq);
+        if self.ledger.get(&key).is_some() {
+            return;
+        }
+        let stack = slot.stack(self.ledger, part);
+        if let Some(second) = stack.get(1).filter(|_| stack.len() >= STACK_MAX) {
+            self.ledger.remove(&second.key);
+        }
+        let actor = self.event.actor.clone().unwrap_or_default();
+        self.ledger.insert(Entry {
+            time_ms: time_ms(self.event),
+            author: if actor.name.is_empty() { actor.kind } else { actor.name },
+            reason: self.event.reason.clone(),
+            values,
+            ..Entry::new(key, Seq(self.event.seq))
+        });
+    }
+
+    fn remove(&mut self, entries: Vec<Arc<Entry>>) {
+        entries.iter().for_each(|it| self.ledger.remove(&it.key));
+    }
+}
