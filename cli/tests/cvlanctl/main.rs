@@ -10,6 +10,7 @@ mod common;
 mod consequences;
 mod devices;
 mod dns;
+mod drift;
 mod environment;
 mod everyday;
 mod factor;

@@ -25,7 +25,7 @@ pub fn run(shell: &Shell, line: &str) -> CommandOutput {
     shell.run(&line.replace("./", &format!("{}/", shell.dir.path().display())))
 }
 
-fn save(shell: &Shell, name: &str, bytes: impl AsRef<[u8]>) {
+pub fn save(shell: &Shell, name: &str, bytes: impl AsRef<[u8]>) {
     std::fs::write(shell.dir.path().join(name), bytes).unwrap();
 }
 

@@ -78,7 +78,7 @@ pub async fn write_until_trimmed(admin: &Session<'_>, above: u64) {
 }
 
 /// Restarts the controller so that no trim runs between two reads of the test.
-async fn stop_trimming(controller: Controller, export: Option<&Path>) -> Controller {
+pub async fn stop_trimming(controller: Controller, export: Option<&Path>) -> Controller {
     let without_trims = |data: &Path| {
         let mut options = trimming(data, export);
         options.log_limits.history_check_ms = 3_600_000;

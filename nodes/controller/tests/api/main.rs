@@ -18,6 +18,7 @@ mod common;
 mod consequences;
 mod dns;
 mod dns_sync;
+mod drift;
 mod erasure;
 mod flows;
 mod gateway;

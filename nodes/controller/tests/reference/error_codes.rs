@@ -77,6 +77,7 @@ pub const ERROR_CODES: &[(&str, &[u16], &str)] = &[
     ("dns_server_invalid", &[400], "A domain has no DNS servers or too many, or one has an unusable address."),
     ("dns_target_invalid", &[400], "A DNS record has no targets or too many, or one is unusable."),
     ("domain_not_found", &[404], "The split DNS domain does not exist."),
+    ("drift", &[409], "The files would overwrite an edit that was made outside them. Copy the edit into the files, or name it in `overwrite`."),
     ("email_unverified", &[403], "An e-mail address would identify the user, but the identity provider has not verified it."),
     ("endpoint_invalid", &[400], "The endpoint is not a valid address and port."),
     ("endpoints_reported", &[409], "A gateway's endpoint is set by its vrouter, not through the API."),

@@ -1,0 +1,45 @@
+//! The pipeline of docs/configuration-as-code.md, with `--fail-on-drift`.
+
+use crate::common::{Controller, Shell};
+use crate::settings::{run, save};
+
+const FILE: &str = "\
+groups:
+  ops: {description: agreed}
+policy:
+  rules:
+  - {name: ssh, allow: tcp/22, from: any, to: 'tag:web'}
+";
+const PLAN: &str = "plan ./main.yaml --prune --fail-on-drift --out ./plan.json";
+
+#[test]
+fn a_failure_names_the_edits_and_prints_lines_that_end_it() {
+    let controller = Controller::start();
+    let shell = Shell::admin(&controller);
+    shell.run("tenant create acme").ok();
+    shell.run("context tenant acme").ok();
+    save(&shell, "main.yaml", FILE);
+    run(&shell, "apply ./main.yaml --fail-on-drift --yes").ok();
+    shell.run("policy allow any tag:web tcp/2222 --name ssh --reason moved").ok();
+    shell.run("group update ops --description edited").ok();
+
+    let failed = run(&shell, PLAN);
+    assert!(failed.exit == 1 && failed.err.contains("(drift)"), "{failed:?}");
+    assert!(!shell.dir.path().join("plan.json").exists());
+    for text in [" by admin at ", ", reason: moved", "allow: tcp/2222 → tcp/22"] {
+        assert!(failed.out.contains(text), "{failed:?}");
+    }
+    let json = run(&shell, &format!("{PLAN} -o json"));
+    let report: serde_json::Value = serde_json::from_str(&json.out).unwrap();
+    let [rule, group] = [0, 1].map(|at| report["drift"]["edits"][at]["event"].as_str().unwrap());
+    assert!(failed.err.contains(&format!("--overwrite {rule} {group}")), "{failed:?}");
+    assert_eq!(run(&shell, &format!("{PLAN} --overwrite {rule}")).exit, 1);
+    assert_eq!(run(&shell, &format!("{PLAN} --overwrite {rule},{group}")).exit, 3);
+
+    // The printed lines are a whole file here.
+    save(&shell, "main.yaml", failed.out.split_once("same name:").unwrap().1);
+    run(&shell, PLAN).ok();
+    run(&shell, "apply ./plan.json --fail-on-drift --yes").ok();
+    save(&shell, "main.yaml", FILE);
+    assert_eq!(run(&shell, PLAN).exit, 3, "the files have agreed, so a commit may change both");
+}
