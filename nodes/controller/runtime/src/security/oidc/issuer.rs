@@ -51,7 +51,7 @@ pub enum TokenSource {
 }
 
 /// Why [`Issuer::verify`] failed.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq)]
 pub enum VerifyFailure {
     /// The issuer's keys are not available.
     Keys(Problem),
