@@ -356,7 +356,7 @@ cd "$work/main" || exit
 cp "$here/testdata/create-server" .
 echo "provider \"cvlan\" { timeout = \"${WAIT_TIMEOUT}s\" }" >timeout.tf
 export TF_VAR_image=debian-13
-only_the_attribute_enables_a_rule() {
+an_omitted_switch_gives_no_access() {
   new_directory switch
   configure() { printf '%s\n' 'resource "cvlan_rule" "db" {' 'from = ["any"]' 'to = ["any"]' "$@" '}' >main.tf; } # attributes…
   rule_is() { expect "the rule" "$(get /policy '.rules[-1] | [.name, .disabled, .description]')" "$1"; }
@@ -375,6 +375,13 @@ only_the_attribute_enables_a_rule() {
   api PATCH /policy '{"editRules": [{"name": "sql", "disabled": true}]}'
   apply "0 added, 1 changed, 0 destroyed"
   rule_is '["sql",null,"reports"]'
+
+  configure 'name = "sql"' 'deny = ["3306"]'
+  apply "0 added, 1 changed, 0 destroyed"
+  api PATCH /policy '{"editRules": [{"name": "sql", "disabled": true}]}'
+  apply "0 added, 1 changed, 0 destroyed"
+  rule_is '["sql",null,"reports"]'
+  plan_is_empty
   tofu_ok destroy -auto-approve
 }
 
@@ -395,7 +402,7 @@ scenarios=(
   an_apply_survives_the_loss_of_the_leader
   mistakes_are_refused
   destroy_leaves_nothing
-  only_the_attribute_enables_a_rule
+  an_omitted_switch_gives_no_access
   a_list_has_all_pages
   a_widening_by_command_replaces_nothing
   a_webhook_gets_its_url_back_and_stays_paused

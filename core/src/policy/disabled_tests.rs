@@ -4,12 +4,14 @@ use crate::Command;
 use crate::change::ChangeCommand;
 use crate::event::{LEVEL_10, timestamp};
 use crate::group::GroupCommand;
+use crate::id::Seq;
 use crate::policy::{Policy, PolicyCommand};
 use crate::testing::policy::{
     DBA, changed, request, rule, set_disabled, set_rules, set_ssh_rules, ssh_section,
     update_command, world,
 };
 use crate::testing::{World, tenant};
+use cvlan_proto::v1;
 use serde_json::{Value, from_value, json};
 
 const DB: &str = "db allow tcp/5432 from group:dba to tag:db";
@@ -47,46 +49,85 @@ fn disabling_the_only_rule_closes_the_network() {
 }
 
 #[test]
-fn a_whole_policy_without_the_field_enables_nothing() {
+fn a_whole_policy_without_the_field_keeps_only_allow_rules_of_the_same_name_disabled() {
     let w = all_disabled();
     let before = w.first_tenant().policy();
-    let renamed = DB.replacen("db", "new", 1);
-    for (rules, expected) in [
-        ([DB, CI], ""),
-        (["db allow all from any to any", CI], ""),
-        ([renamed.as_str(), CI], ""),
-        ([DB, "new allow tcp/1 from any to any"], "new"),
+    for (rules, ssh, expected) in [
+        ([DB, CI], None, "ci"),
+        ([DB, CI], Some(SHELL), "ci"),
+        (["db allow all from any to any", CI], Some("shell as x from any to any"), "ci"),
+        ([DB, "ci deny tcp from any to any"], None, "ci"),
+        (["db deny all from any to any", "ci allow all from any to any"], None, "db"),
+        ([DB, "new deny all from tag:ci to any"], None, "new"),
+        ([DB, "new allow tcp/5432 from group:dba to tag:db"], None, "new"),
+        ([DB, CI], Some("new as root from tag:ci to tag:db"), "ci new"),
     ] {
-        for ssh in [None, ssh_section(&[SHELL]), ssh_section(&[&SHELL.replace("shell", "new")])] {
-            let mut request = request(&rules);
-            request.ssh = ssh;
-            let after = changed(&w, &before, &request).unwrap();
-            assert_eq!((&*enabled(&after), after.disabled_ssh.len()), (expected, 1), "{request:?}");
-        }
+        let mut request = request(&rules);
+        request.ssh = ssh.and_then(|it| ssh_section(&[it]));
+        assert_eq!(enabled(&changed(&w, &before, &request).unwrap()), expected, "{request:?}");
     }
 }
 
 #[test]
-fn the_name_of_a_disabled_rule_disables_no_other_rule_or_new_deny() {
-    let mut w = world();
-    set_rules(&mut w, &[DB, CI]);
-    w.ok(set_disabled(&w, "db", true));
-    let before = w.first_tenant().policy();
-    let shifted = request(&[&CI.replacen("ci", "db", 1), &DB.replacen("db", "next", 1)]);
-    assert_eq!(enabled(&changed(&w, &before, &shifted).unwrap()), "db");
-    assert!(changed(&w, &before, &request(&["db deny all from any to any"])).is_err());
+fn an_import_that_could_move_a_switch_is_refused() {
+    // The entry for tag:b is disabled. `None` is a refusal.
+    let rows = [
+        ("a b c", Some("1 3")),
+        ("a b c d", Some("1 3 4")),
+        ("d b", Some("1")),
+        ("a", Some("1")),
+        ("d a b c", None),
+        ("a d c", None),
+        ("b c", None),
+        ("b", None),
+    ];
+    for section in ["acl-", "grant-1-", "ssh-"] {
+        let import = |tags: &str| {
+            let effect = if section == "ssh-" { "as root" } else { "allow tcp/22" };
+            let line = |(tag, number)| format!("{section}{number} {effect} from tag:{tag} to any");
+            let lines = Vec::from_iter(tags.split(' ').zip(1..).map(line));
+            let lines = Vec::from_iter(lines.iter().map(String::as_str));
+            let (rules, ssh) = lines.split_at(if section == "ssh-" { 0 } else { lines.len() });
+            v1::PolicySetRequest { ssh: ssh_section(ssh), ..request(rules) }
+        };
+        let w = world();
+        let mut first = import("a b c");
+        first.rules.iter_mut().skip(1).take(1).for_each(|it| it.disabled = Some(true));
+        let ssh = first.ssh.iter_mut().flat_map(|it| &mut it.items);
+        ssh.skip(1).take(1).for_each(|it| it.disabled = Some(true));
+        let before = changed(&w, &Policy::default(), &first).unwrap();
+        let before = Policy { revision: Seq(1), ..before };
+
+        for (tags, expected) in rows {
+            let after = changed(&w, &before, &import(tags));
+            let found = after.as_ref().ok().map(|it| enabled(it).replace(section, ""));
+            assert_eq!(found.as_deref(), expected, "{section} {tags}");
+            assert!(after.err().is_none_or(|it| it.detail.contains(&format!("delete {section}2"))));
+        }
+
+        let mut stated = import("b");
+        stated.rules.iter_mut().for_each(|it| it.disabled = Some(true));
+        stated.ssh.iter_mut().flat_map(|it| &mut it.items).for_each(|it| it.disabled = Some(true));
+        assert_eq!(enabled(&changed(&w, &before, &stated).unwrap()), "");
+    }
 }
 
 #[test]
-fn an_update_without_the_field_enables_nothing() {
+fn an_update_without_the_field_enables_a_deny_but_no_allow() {
     let wide = |name: &str| rule(&format!("{name} allow all from any to any"));
+    let renamed = |is_disabled| v1::PolicyRule { disabled: Some(is_disabled), ..wide("new") };
     let mut stated = rule(DB);
     stated.disabled = Some(false);
     for (request, expected) in [
         (json!({"setRules": [wide("db")]}), ""),
         (json!({"setRules": [rule(&DB.replacen("db", "", 1))]}), ""),
         (json!({"removeRules": ["db"], "addRules": [wide("db")]}), ""),
-        (json!({"removeRules": ["db"], "addRules": [wide("new")]}), ""),
+        (json!({"removeRules": ["db"], "addRules": [renamed(true)]}), ""),
+        (json!({"removeRules": ["db"], "addRules": [renamed(false)]}), "new"),
+        (json!({"setRules": [rule(CI)]}), "ci"),
+        (json!({"setRules": [rule(&CI.replacen("ci", "", 1))]}), "ci"),
+        (json!({"removeRules": ["ci"], "addRules": [rule(&CI.replacen("ci", "new", 1))]}), "new"),
+        (json!({"setSsh": ssh_section(&[&SHELL.replace("shell", "")])}), ""),
         (json!({"setSsh": ssh_section(&["shell as x from any to any"])}), ""),
         (json!({"editRules": [{"name": "db", "description": "x"}]}), ""),
         (json!({"addRules": [wide("new")]}), "new"),
@@ -102,7 +143,14 @@ fn an_update_without_the_field_enables_nothing() {
 fn a_rejection_names_its_cause() {
     let w = all_disabled();
     for (request, cause) in [
-        (json!({"setRules": [rule(CI)]}), "this deny would block nothing"),
+        (
+            json!({"removeRules": ["db"], "addRules": [rule("new allow all from any to any")]}),
+            "policy enable db",
+        ),
+        (
+            json!({"removeSsh": ["shell"], "setSsh": ssh_section(&["new as x from any to any"])}),
+            "policy ssh enable shell",
+        ),
         (json!({"addRules": [rule(DB)]}), "exists"),
         (json!({"editSsh": [{"name": "db"}]}), "not found"),
         (json!({"editRules": [{"name": "db", "description": "a\nb"}]}), "line break"),

@@ -48,8 +48,10 @@ pub struct Draft {
     auto_approvers: Arc<AutoApprovers>,
     ssh: Arc<[SshRule]>,
     tests: Arc<[Test]>,
-    /// About the rules that stay disabled, although the request does not say so.
-    pub warnings: Vec<String>,
+    /// The rules that stay disabled, although the request does not say so.
+    pub kept_disabled: BTreeSet<Arc<str>>,
+    /// The same for SSH rules.
+    pub kept_disabled_ssh: BTreeSet<Arc<str>>,
 }
 
 fn check_count(noun: &str, count: usize, max: usize) -> Result<(), Rejection> {
@@ -84,12 +86,7 @@ impl Draft {
         for (at, item) in rules.iter().enumerate().filter(|(_, rule)| !is_expired(rule, now_ms)) {
             let locate = |error: FieldError| error.at("rule", (at, rules.len()), Some(&item.name));
             let mut rule = parser.rule(item).map_err(locate)?;
-            // An unchanged deny may stay disabled. The author of a changed one expects it to block.
-            if parser.current.has_equal(&rule) {
-                parser.current.complete(&mut rule, item);
-            } else {
-                parser.complete_single_rule(&mut rule, item)?;
-            }
+            parser.current.complete(&mut rule, item);
             if !existing.insert(rule.name.clone()) {
                 return Err(locate(FieldError::new(
                     "name",
@@ -98,6 +95,7 @@ impl Draft {
             }
             read.push(Arc::new(rule));
         }
+        parser.current.check_import()?;
         let ssh = match &request.ssh {
             Some(section) => parser.ssh_rules(&section.items)?,
             None => names.policy.all_ssh().cloned().collect(),
@@ -111,7 +109,7 @@ impl Draft {
             Some(section) => Arc::new(parse_auto_approvers(section, |text| names.selector(text))?),
             None => names.policy.auto_approvers.clone(),
         };
-        let warnings = parser.into_warnings();
+        let RuleParser { current, current_ssh, .. } = parser;
         let services = Arc::new(services);
         let draft = Self {
             rules: read,
@@ -122,7 +120,8 @@ impl Draft {
             auto_approvers,
             ssh,
             tests,
-            warnings,
+            kept_disabled: current.kept_disabled,
+            kept_disabled_ssh: current_ssh.kept_disabled,
         };
         draft.check_size(names.policy)?;
         if request.routers.is_none() {
@@ -183,7 +182,6 @@ impl Draft {
         let set = request.set_subnets.as_ref().map_or(&[][..], |subnets| &subnets.items);
         let subnets = with_subnets(subnets, set)?;
         let mut parser = RuleParser::new(names, &policy.services, &subnets, now_ms);
-        remove_rules.iter().for_each(|name| parser.current.note_removal(name));
         let expires_in_ms = expires_in_seconds.saturating_mul(1000);
         let expires_ms = (expires_in_ms > 0).then(|| now_ms.saturating_add(expires_in_ms));
         for request in set_rules {
@@ -197,16 +195,12 @@ impl Draft {
                 false => error.named("rule", &request.name),
             })?;
             rule.until_ms = rule.until_ms.or(expires_ms);
-            parser.complete_single_rule(&mut rule, &request)?;
-            // Repeating the command adds no duplicate.
-            let is_existing = |existing: &Arc<Rule>| {
-                let described = if request.description.is_some() { &**existing } else { &rule };
-                let description = described.description.clone();
-                Rule { name: rule.name.clone(), description, ..(**existing).clone() } == rule
-            };
-            if is_new && rules.iter().any(is_existing) {
-                continue;
+            // Repeating the command adds no duplicate: it means the rule that it added before.
+            let repeated = rules.iter().filter(|it| is_new && repeats(&request, &rule, it));
+            if let Some(existing) = repeated.min_by_key(|it| it.is_disabled) {
+                rule.name = existing.name.clone();
             }
+            parser.current.complete(&mut rule, &request);
             match rules.iter_mut().find(|existing| existing.name == rule.name) {
                 Some(existing) => *existing = Arc::new(rule),
                 None => rules.push(Arc::new(rule)),
@@ -217,16 +211,17 @@ impl Draft {
             let mut rule =
                 parser.rule(request).map_err(|error| error.named("rule", &request.name))?;
             rule.until_ms = rule.until_ms.or(expires_ms);
-            parser.complete_single_rule(&mut rule, request)?;
+            parser.current.complete(&mut rule, request);
             add_rule(&mut rules, rule, now_ms)?;
         }
+        parser.current.check_renames(remove_rules)?;
         edit_rules(&mut rules, &request.edit_rules)?;
         check_count("rules", rules.len(), RULES_MAX)?;
         let (services, tests) = (policy.services.clone(), policy.tests.clone());
         let (routers, tag_owners) = (policy.routers, policy.tag_owners.clone());
         let auto_approvers = policy.auto_approvers.clone();
         let ssh = parser.updated_ssh_rules(request, expires_ms)?;
-        let warnings = parser.into_warnings();
+        let RuleParser { current, current_ssh, .. } = parser;
         let draft = Self {
             rules,
             services,
@@ -236,11 +231,26 @@ impl Draft {
             auto_approvers,
             ssh,
             tests,
-            warnings,
+            kept_disabled: current.kept_disabled,
+            kept_disabled_ssh: current_ssh.kept_disabled,
         };
         removed.iter().try_for_each(|name| draft.check_subnet_unused(name))?;
         draft.check_size(policy)?;
         Ok(draft)
+    }
+
+    /// Warns of the rules that stay disabled, although the request does not say so.
+    pub fn warnings(&self) -> Vec<String> {
+        let kinds = [
+            ("rule", "policy", &self.kept_disabled),
+            ("SSH rule", "policy ssh", &self.kept_disabled_ssh),
+        ];
+        let warnings = kinds.into_iter().filter_map(|(noun, command, names)| {
+            let rules = list_names(noun, &Vec::from_iter(names.iter().map(|name| &**name)))?;
+            let remedy = format!("write `disabled: false` or run `cvlanctl {command} enable`");
+            Some(format!("{rules} will stay disabled; to enable a rule, {remedy}"))
+        });
+        warnings.collect()
     }
 
     pub(crate) fn check_size(&self, current: &Policy) -> Result<(), Rejection> {
@@ -290,7 +300,8 @@ impl Draft {
             auto_approvers,
             ssh,
             tests,
-            warnings: Vec::new(),
+            kept_disabled: BTreeSet::new(),
+            kept_disabled_ssh: BTreeSet::new(),
         }
     }
 
@@ -385,6 +396,14 @@ fn edit_rules(rules: &mut [Arc<Rule>], edits: &[v1::PolicyRuleEdit]) -> Result<(
         }
     }
     Ok(())
+}
+
+/// Returns true if a requested rule equals an existing one, apart from its name and the fields that it omits.
+fn repeats(request: &v1::PolicyRule, rule: &Rule, existing: &Rule) -> bool {
+    (rule.effect, &rule.ports, &rule.pairs, rule.until_ms)
+        == (existing.effect, &existing.ports, &existing.pairs, existing.until_ms)
+        && request.disabled.is_none_or(|it| it == existing.is_disabled)
+        && (request.description.is_none() || rule.description == existing.description)
 }
 
 /// Adds a rule unless its name is in use. An expired rule that awaits removal frees its name.
@@ -487,40 +506,14 @@ impl<'r> RuleParser<'r> {
             services,
             subnets,
             shorthand: Shorthand::new(names, subnets),
-            current: Inheritance::new(names.policy.unexpired(now_ms).cloned()),
+            current: Inheritance::new("rule", "policy", names.policy.unexpired(now_ms).cloned()),
             current_ssh: Inheritance::new(
+                "SSH rule",
+                "policy ssh",
                 names.policy.unexpired_ssh(now_ms).map(ssh::comparable).map(Arc::new),
             ),
             now_ms,
         }
-    }
-
-    /// Refuses a deny that would stay disabled, because its author relies on it from now on.
-    fn complete_single_rule(
-        &mut self,
-        rule: &mut Rule,
-        request: &v1::PolicyRule,
-    ) -> Result<(), Rejection> {
-        match self.current.complete(rule, request) {
-            Some(name) if rule.effect == Effect::Deny => Err(invalid(format!(
-                "rule {name} is disabled, and stays disabled when it is replaced, so this deny \
-                 would block nothing; enable or delete that rule first, or set `disabled` \
-                 explicitly"
-            ))),
-            _ => Ok(()),
-        }
-    }
-
-    fn into_warnings(self) -> Vec<String> {
-        let kinds =
-            [("rule", "policy", self.current), ("SSH rule", "policy ssh", self.current_ssh)];
-        let warnings = kinds.iter().filter_map(|(noun, command, current)| {
-            let names = Vec::from_iter(current.kept_disabled.iter().map(|name| &**name));
-            let rules = list_names(noun, &names)?;
-            let remedy = format!("write `disabled: false` or run `cvlanctl {command} enable`");
-            Some(format!("{rules} will stay disabled; to enable a rule, {remedy}"))
-        });
-        warnings.collect()
     }
 
     fn rule(&self, rule: &v1::PolicyRule) -> Result<Rule, FieldError> {

@@ -12,7 +12,7 @@ use cvlan_core::rejection::Rejection;
 use cvlan_core::settings::drift::Slot;
 use cvlan_core::settings::{CHANGES_MAX, ResourceKind, Scratch, diff};
 use cvlan_core::settings::{Intent, Verdict};
-use cvlan_core::state::ledger::{Entry, Setting, Source};
+use cvlan_core::state::ledger::{Entry, EntryKey, Setting, Source};
 use cvlan_core::state::{CvlanState, Node, State, TenantState};
 use cvlan_proto::v1;
 use std::collections::BTreeMap;
@@ -51,6 +51,8 @@ pub(super) struct Planner {
     pub listed_records: BTreeMap<Setting, bool>,
     /// The key that an export gives each of the document's DNS records and domains.
     pub exported_dns_keys: BTreeMap<EntryId, String>,
+    /// The field `disabled` of each rule that stays disabled, although the document omits that field.
+    pub kept_disabled: BTreeSet<EntryKey>,
     /// The tenant before the plan.
     pub original: Arc<TenantState>,
     pub notes: Vec<v1::ChangeNote>,
@@ -86,6 +88,7 @@ impl Planner {
             listed_routes: BTreeSet::new(),
             listed_records: BTreeMap::new(),
             exported_dns_keys: BTreeMap::new(),
+            kept_disabled: BTreeSet::new(),
             next_id: first_id.as_u128(),
         })
     }

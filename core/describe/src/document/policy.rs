@@ -15,6 +15,7 @@ use cvlan_core::policy::selector::Term;
 use cvlan_core::policy::ssh_rule::{SshRule, access_rule_proto};
 use cvlan_core::rejection::Rejection;
 use cvlan_core::settings::ResourceKind;
+use cvlan_core::state::ledger::Setting;
 use cvlan_proto::v1;
 use std::collections::BTreeSet;
 use uuid::Uuid;
@@ -65,9 +66,7 @@ fn replace_policy(planner: &mut Planner, request: &v1::PolicySetRequest) -> Resu
     let draft = Draft::of(&names, &reduced.request, now_ms);
     let draft = draft.map_err(|rejection| reduced.restore_position(rejection))?;
     let change = draft.change(&policy);
-    for detail in draft.warnings {
-        planner.note_about(ResourceKind::Tenant, &tenant.record.slug, "policy", "kept", detail);
-    }
+    note_disabled_rules(planner, &draft);
     let Some(change) = change.filter(|change| !is_only_expiry(&policy, change, now_ms)) else {
         return Ok(());
     };
@@ -75,6 +74,22 @@ fn replace_policy(planner: &mut Planner, request: &v1::PolicySetRequest) -> Resu
     Replacement { tenant, request, before: &policy, after: &after, now_ms }.check_base()?;
     let command = PolicyCommand::Change { tenant, tested: policy.edited, change };
     planner.scratch.run(Command::Policy(command))
+}
+
+/// A rule that stays disabled is a difference between the document and the tenant.
+fn note_disabled_rules(planner: &mut Planner, draft: &Draft) {
+    let kinds = [
+        (ResourceKind::Rule, &draft.kept_disabled),
+        (ResourceKind::SshRule, &draft.kept_disabled_ssh),
+    ];
+    for (kind, names) in kinds {
+        for name in names {
+            let detail = "the rule will stay disabled, because the file omits `disabled`; write \
+                `disabled: true` to agree, or `disabled: false` to enable the rule";
+            planner.note_about(kind, name, "disabled", "rule_disabled", detail.to_owned());
+            planner.kept_disabled.insert(Setting::new(kind.as_str(), name).field("disabled"));
+        }
+    }
 }
 
 /// Rejects `node:web` if it resolves to one machine while the document has another of that name that has yet to enrol.

@@ -336,6 +336,7 @@ fn is_stated(
     let field = key.detail.as_str();
     let policy = settings.policy.as_ref();
     match ResourceKind::parse(kind) {
+        _ if planner.kept_disabled.contains(key) => false,
         Some(ResourceKind::Node) => {
             let name = node_name_by_id(planner.tenant(), NodeId::of(identity)).unwrap_or_default();
             let entry = settings.nodes.get(&name).filter(|_| planner.node_named(&name).is_some());

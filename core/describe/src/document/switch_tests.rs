@@ -30,7 +30,9 @@ fn a_stale_file_keeps_each_switch_that_took_access_away() {
         ("open", Some(true), "update rule open"),
         ("shell", Some(true), "update ssh_rule shell"),
         ("shut", Some(false), "update rule shut"),
-        ("open", None, "kept tenant tenant1"),
+        ("open", None, "rule_disabled rule open"),
+        ("shell", None, "rule_disabled ssh_rule shell"),
+        ("shut", None, "update rule shut"),
     ] {
         let was_disabled = in_file.unwrap_or_default();
         let mut w = applied(was_disabled);
@@ -48,8 +50,16 @@ fn a_stale_file_does_not_widen_a_rule_while_it_is_disabled() {
     w.ok(update_command(&w, &serde_json::from_value(narrowed).unwrap()).unwrap());
     assert_eq!(
         w.apply_document(&file(None)),
-        ["kept tenant tenant1", "restriction_kept rule open"]
+        ["restriction_kept rule open", "rule_disabled rule open"]
     );
+}
+
+#[test]
+fn a_file_without_the_field_does_not_end_the_protection_of_a_disabled_rule() {
+    let mut w = applied(false);
+    w.ok(set_disabled(&w, "open", true));
+    w.apply_document(&file(None));
+    assert_eq!(w.apply_document(&file(Some(false))), ["restriction_kept rule open"]);
 }
 
 #[test]

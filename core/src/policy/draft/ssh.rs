@@ -1,6 +1,6 @@
 //! Validates the SSH rules and the SSH tests of a request.
 
-use super::{RuleParser, check_count, check_list, parse_description};
+use super::{RuleParser, check_count, check_list, parse_description, repeats};
 use crate::policy::invalid::{FieldError, SSH_RULE};
 use crate::policy::replace::is_expired;
 use crate::policy::rule::{Effect, Rule, Test};
@@ -38,6 +38,7 @@ impl RuleParser<'_> {
                 return Err(locate(FieldError::new("name", message)));
             }
         }
+        self.current_ssh.check_import()?;
         Ok(rules.into_values().collect())
     }
 
@@ -50,9 +51,9 @@ impl RuleParser<'_> {
         let current = self.names.policy.all_ssh();
         let mut rules =
             BTreeMap::from_iter(current.map(|rule| (rule.name.to_string(), rule.clone())));
-        for name in request.remove_ssh.clone().map(Vec::<String>::from).unwrap_or_default() {
-            rules.remove(&name).ok_or_else(|| ssh_rule_not_found(&name))?;
-            self.current_ssh.note_removal(&name);
+        let removed = request.remove_ssh.clone().map(Vec::<String>::from).unwrap_or_default();
+        for name in &removed {
+            rules.remove(name).ok_or_else(|| ssh_rule_not_found(name))?;
         }
 
         let items = request.set_ssh.clone().unwrap_or_default().items;
@@ -68,18 +69,17 @@ impl RuleParser<'_> {
                 false => error.named(SSH_RULE, &item.name),
             })?;
             rule.until_ms = rule.until_ms.or(expires_ms);
-            let rule = self.complete_ssh_rule(rule, &item);
-            // Repeating the command adds no duplicate.
-            let is_same = |other: &SshRule| {
-                let described = if item.description.is_some() { other } else { &rule };
-                let description = described.description.clone();
-                other.pairs == rule.pairs
-                    && SshRule { name: rule.name.clone(), description, ..other.clone() } == rule
-            };
-            if !is_unnamed || !rules.values().any(is_same) {
-                rules.insert(item.name, rule);
+            // Repeating the command adds no duplicate: it means the rule that it added before.
+            let (stated, wanted) = (access_rule_proto(&item), comparable(&rule));
+            let repeated = rules
+                .values()
+                .filter(|it| is_unnamed && repeats(&stated, &wanted, &comparable(it)));
+            if let Some(existing) = repeated.min_by_key(|it| it.is_disabled) {
+                rule.name = existing.name.clone();
             }
+            rules.insert(rule.name.to_string(), self.complete_ssh_rule(rule, &item));
         }
+        self.current_ssh.check_renames(&removed)?;
 
         for v1::PolicyRuleEdit { name, description, disabled } in &request.edit_ssh {
             let rule = rules.get_mut(name).ok_or_else(|| ssh_rule_not_found(name))?;

@@ -331,8 +331,8 @@ impl<'s> Suggester<'s> {
         }
     }
 
-    /// Appends the disabled rules, which stay. The others then need `disabled: false`, because a copy of a disabled rule
-    /// would be disabled too.
+    /// Appends the disabled rules, which stay. The others then need `disabled: false`, because a controller of version 0.5
+    /// would disable a copy of a disabled rule too.
     fn with_disabled(&self, rules: impl Iterator<Item = v1::PolicyRule>) -> Vec<v1::PolicyRule> {
         let kept = &self.names.policy.disabled_rules;
         let disabled = (!kept.is_empty()).then_some(false);

@@ -24,7 +24,7 @@ type rule struct {
 	To       types.Set    `tfsdk:"to"`
 	ToExcept types.Set    `tfsdk:"to_except"`
 	Until    types.String `tfsdk:"until"`
-	// Null is unmanaged, so that a configuration without the attribute never enables a rule.
+	// Null never leaves more access than the configuration states: a deny rule is on, and an allow rule is unmanaged.
 	Disabled    types.Bool   `tfsdk:"disabled"`
 	Description types.String `tfsdk:"description"`
 }
@@ -55,7 +55,7 @@ func newRule() resource.Resource {
 				Optional:    true, Validators: []validator.String{timeSpelling}, PlanModifiers: []planmodifier.String{timeSpelling},
 			},
 			"disabled": schema.BoolAttribute{
-				Description: "True turns the rule off, and false turns it on. If omitted, a disabled rule stays disabled.", Optional: true,
+				Description: "True turns the rule off, and false turns it on. If omitted, a deny rule is on, and a disabled allow rule stays disabled.", Optional: true,
 			},
 			"description": schema.StringAttribute{
 				Description: "The rule's purpose: one line of at most 1024 bytes. If omitted, the current text stays.", Optional: true,
@@ -130,10 +130,10 @@ func (r *rule) read(op operation) error {
 	return r.adoptSpelling(op, &written)
 }
 
-// storeManaged refreshes disabled and description, if the configuration has them.
+// storeManaged refreshes disabled and description, if the configuration has them. A disabled deny rule is always drift.
 func (r *rule) storeManaged(op operation, actual api.Rule) {
 	isDisabled := types.BoolPointerValue(actual.Disabled).ValueBool()
-	if !r.Disabled.IsNull() {
+	if !r.Disabled.IsNull() || isDisabled && len(actual.Deny) > 0 {
 		r.Disabled = types.BoolValue(isDisabled)
 	} else if isDisabled {
 		op.diagnostics.AddWarning("Rule "+actual.Name+" is disabled", "It has no effect. To enable it, set disabled = false.")
@@ -148,12 +148,23 @@ func (r *rule) storeManaged(op operation, actual api.Rule) {
 // update renames a rule in one write, so that no packet meets a policy without it.
 func (r *rule) update(op operation, prior *rule) error {
 	sent := *r
-	if r.Description.IsNull() && !r.Name.Equal(prior.Name) {
+	isDeny := len(stringsOf(r.Deny)) > 0
+	// A controller of version 0.5 enables a deny rule only if the request says so.
+	if r.Disabled.IsNull() && isDeny && prior.Disabled.ValueBool() {
+		sent.Disabled = types.BoolValue(false)
+	}
+	// The controller completes omitted fields only from a rule of the same name.
+	if !r.Name.Equal(prior.Name) {
 		actual, _, err := op.client.FindRule(op, prior.Name.ValueString())
 		if err != nil {
 			return err
 		}
-		sent.Description = types.StringPointerValue(actual.Description)
+		if r.Description.IsNull() {
+			sent.Description = types.StringPointerValue(actual.Description)
+		}
+		if r.Disabled.IsNull() && !isDeny {
+			sent.Disabled = types.BoolPointerValue(actual.Disabled)
+		}
 	}
 	err := sent.write(op, "addRules", api.Fields{"removeRules": []string{prior.Name.ValueString()}})
 	if api.IsNotFound(err, "rule") {

@@ -132,7 +132,8 @@ The usage of a rule is `unknown` if it covers traffic that no node reports, or w
     #[command(after_help = "\
 A file with `revision`, as `policy show -o yaml` prints it, is rejected if the policy has changed \
 since. A file without `subnets`, `routers`, `tagOwners` or `autoApprovers` leaves them unchanged. A file without `ssh` \
-deletes the SSH rules. Expired rules are skipped. A rule without `disabled` or `description` keeps its current value.
+deletes the SSH rules. Expired rules are skipped. A rule without `description` keeps its current one. Without \
+`disabled`, a deny rule is enabled, and any other rule keeps its current state.
 
 Example file:
   routers: separate

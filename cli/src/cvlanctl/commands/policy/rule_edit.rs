@@ -33,7 +33,8 @@ pub enum EditVerb {
     /// Turn a rule off without deleting it
     #[command(
         after_help = "A disabled rule matches no traffic, and the policy's tests must still pass. The rule stays \
-     disabled until you run `enable`, or apply a file in which it has `disabled: false`."
+     disabled until you run `enable`, or apply a file in which it has `disabled: false`. A file that \
+     omits `disabled` enables a deny rule, but no allow rule or SSH rule."
     )]
     Disable(EditedRules),
     /// Turn a disabled rule on again

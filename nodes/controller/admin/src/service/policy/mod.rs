@@ -262,7 +262,7 @@ async fn try_change(cx: &CallContext, request: Arc<PolicyRequest>) -> Reply<v1::
     let drafted = view.compute(app, lane, move |view| {
         let draft = request.draft(view)?;
         let mut change = draft.change(&view.policy);
-        let mut warnings = draft.warnings;
+        let mut warnings = draft.warnings();
         if let PolicyRequest::Whole(request) = &*request {
             let after = change.as_ref().map(|change| view.policy.with(change));
             let replacement = view.replacement(request, after.as_ref().unwrap_or(&view.policy));

@@ -698,7 +698,7 @@ pub(super) fn drafted_policy(
     }
     let after = view.policy.with(&change);
     check_preview_budget(&view.tenant, (&*view.policy, &after), view.now_ms)?;
-    Ok((after, draft.warnings))
+    Ok((after, draft.warnings()))
 }
 
 /// Previews which connections another policy would open and close. Changes nothing.
