@@ -4,14 +4,13 @@
 //! gets a note. It fails only if the caller asks for that.
 
 use crate::rejection::Rejection;
-use crate::settings::review::truncate;
+use crate::settings::review::{restriction_conflict, truncate};
 use cvlan_proto::v1::ChangeNote;
 
 #[derive(Clone, Debug)]
 pub struct Doubt {
     /// What may be wrong.
     pub(crate) finding: String,
-    pub(crate) remedy: &'static str,
     pub(crate) is_legacy: bool,
 }
 
@@ -25,10 +24,9 @@ impl Doubt {
     }
 
     fn into_note(self, refuses_unchecked: bool) -> Result<ChangeNote, Rejection> {
-        let Self { finding, remedy, is_legacy } = self;
+        let Self { finding, is_legacy } = self;
         if refuses_unchecked || !is_legacy {
-            let detail = format!("{finding}. Nothing was applied. {remedy}");
-            return Err(Rejection::conflict("change_conflict", detail));
+            return Err(restriction_conflict(&finding));
         }
         Ok(ChangeNote {
             kind: "policy".to_owned(),

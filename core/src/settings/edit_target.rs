@@ -119,7 +119,7 @@ impl EditTarget {
     }
 
     /// Returns the policy with a version from the ledger in place of the current one.
-    pub fn with_version(&self, version: &v1::FormerVersion, current: &Policy) -> Policy {
+    fn with_version(&self, version: &v1::FormerVersion, current: &Policy) -> Policy {
         let mut policy = current.clone();
         match self {
             Self::Rule(name) => {
@@ -179,7 +179,7 @@ impl EditTarget {
     }
 }
 
-pub(super) fn rule_named<'p>(policy: &'p Policy, name: &str) -> Option<&'p Arc<Rule>> {
+fn rule_named<'p>(policy: &'p Policy, name: &str) -> Option<&'p Arc<Rule>> {
     policy.rules.values().find(|it| *it.name == *name)
 }
 

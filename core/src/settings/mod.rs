@@ -57,7 +57,7 @@ pub use record_targets::check_later_target_removals;
 pub use resource::Lookup;
 pub(crate) use resources::dns::redirects_traffic;
 pub use revert::{RevertScope, is_read_only, is_revertible, plan_revert, select_resource};
-pub use review::{Intent, Review, Reviewer, Verdict};
+pub use review::{Intent, RESTRICTION_REMEDY, Review, Reviewer, Verdict, restriction_conflict};
 pub(crate) use revocation_fields::is_revocation_field;
 pub use scratch::Scratch;
 pub use step::OnConflict;

@@ -8,6 +8,7 @@
 use crate::id::{NodeId, UserId};
 use crate::nouns::device::wg_key_parse;
 use crate::nouns::node::revocation::ResultingNode;
+use crate::rejection::Rejection;
 use crate::settings::fields::{Action, ResourceKind};
 use crate::settings::grants::{Outlook, Part};
 use crate::settings::merge::{Conflict, conflicting_edits};
@@ -28,6 +29,16 @@ use std::sync::Arc;
 
 /// Maximum number of notes about restrictions. Each revocation has its note.
 const RESTRICTION_NOTES_MAX: usize = 1_000;
+
+/// The way out of every conflict with a restriction. Omitting the option instead would also undo unrelated restrictions.
+pub const RESTRICTION_REMEDY: &str = "To accept the edits, run `cvlanctl export` and apply the \
+    unedited file with --keep-restrictions --prune. Then make your change in that file";
+
+/// Refuses a change set that cannot keep a restriction.
+pub fn restriction_conflict(finding: &str) -> Rejection {
+    let detail = format!("{finding}. Nothing was applied. {RESTRICTION_REMEDY}");
+    Rejection::conflict("change_conflict", detail)
+}
 
 /// What a change set does about an entry that it would undo.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -207,8 +218,8 @@ impl Review {
         };
         remove_revocations(lookup, item, undone.iter().copied().filter(|it| is_outlasted(it)));
         if let Some(edit) = kept.iter().find(|it| it.part == Part::Whole) {
-            let origin = edit.entry.origin(reviewer.shows_authors);
-            self.plan.surpluses.extend(Surplus::find(outlook, &original, origin));
+            let surplus = Surplus::find(outlook, &original, &edit.entry, reviewer.shows_authors);
+            self.plan.surpluses.extend(surplus);
         }
 
         let mut noted = BTreeSet::new();

@@ -15,6 +15,7 @@ use crate::settings::fields::{Action, Fields, ResourceKind, subtract};
 use crate::settings::grants::Outlook;
 use crate::settings::policy_parts::policy_parts;
 use crate::settings::resource::Lookup;
+use crate::settings::review::restriction_conflict;
 use crate::settings::step::label;
 use crate::state::ledger::{Entry, Setting};
 use cvlan_base::policy::port::Ports;
@@ -34,6 +35,8 @@ pub struct Surplus {
     wider_fields: BTreeSet<String>,
     /// The kept edit, for the refusal.
     origin: String,
+    /// The new name, if that edit is the rename of a group.
+    renamed_group: Option<Arc<str>>,
     /// The events of the commands that have edited the resource.
     pub edits: Vec<Seq>,
     /// The edits whose earlier versions are still unknown.
@@ -45,7 +48,8 @@ impl Surplus {
     pub(super) fn find(
         outlook: &Outlook<'_>,
         item: &ResourceChange,
-        origin: String,
+        edit: &Entry,
+        shows_author: bool,
     ) -> Option<Self> {
         let kind = ResourceKind::parse(&item.kind)?;
         if !outlook.takes_access(item) {
@@ -80,7 +84,8 @@ impl Surplus {
             wanted: (item.action != Action::Delete.as_str()).then_some(fields),
             kept,
             wider_fields: wider.map(|it| it.field.clone()).collect(),
-            origin,
+            origin: edit.origin(shows_author),
+            renamed_group: renamed_group(outlook.lookup, edit),
             edits: edits_of(outlook.lookup, &setting),
             unknown: unknown.cloned().collect(),
             setting,
@@ -158,26 +163,35 @@ impl Surplus {
 
     /// The result if no version has explained the surplus: a refusal, or a doubt if an unknown version might.
     pub fn conclude(&self) -> Result<Doubt, Rejection> {
+        let edit = match &self.renamed_group {
+            Some(name) => format!("renamed a group of this rule to {name}"),
+            None => "restricted this setting".to_owned(),
+        };
         let kept = format!(
-            "{}: an earlier command ({}) restricted this setting, so --keep-restrictions keeps the \
-             command's version",
+            "{}: an earlier command ({}) {edit}, so --keep-restrictions keeps the command's version",
             label(&self.item),
             self.origin
         );
-        let remedy = "Copy the command's edit into your file, or omit --keep-restrictions once to overwrite the edit";
         if self.unknown.is_empty() {
-            let detail = format!(
-                "{kept}. That version still allows other access that your change removes. Nothing \
-                 was applied. {remedy}"
-            );
-            return Err(Rejection::conflict("change_conflict", detail));
+            return Err(restriction_conflict(&format!(
+                "{kept}. That version still allows other access that your change removes"
+            )));
         }
         let finding = format!(
             "{kept}. That version allows access that your change does not. The command may have \
              given that access, but is too old to check"
         );
-        Ok(Doubt { finding, remedy, is_legacy: self.unknown.iter().any(|it| it.has_legacy_edit()) })
+        Ok(Doubt { finding, is_legacy: self.unknown.iter().any(|it| it.has_legacy_edit()) })
     }
+}
+
+/// Only the rename of a group edits both a rule and the members of a group in one event.
+fn renamed_group(lookup: Lookup<'_>, edit: &Entry) -> Option<Arc<str>> {
+    let mut names = lookup.tenant.groups.values().map(|it| &it.name);
+    let is_renamed = |name: &&Arc<str>| {
+        edits_of(lookup, &Setting::new(ResourceKind::Group.as_str(), name)).contains(&edit.seq)
+    };
+    names.find(is_renamed).cloned()
 }
 
 fn takes_access(lookup: Lookup<'_>, item: &ResourceChange) -> bool {

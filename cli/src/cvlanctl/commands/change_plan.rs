@@ -10,7 +10,7 @@ use crate::output::print::{Format, document, is_interactive, lines, print_messag
 use crate::output::prompt::ask_yes_no;
 use clap::Args;
 use cvlan_core::name::plural;
-use cvlan_core::settings::Action;
+use cvlan_core::settings::{Action, RESTRICTION_REMEDY};
 use cvlan_proto::{StringList, v1};
 use serde_json::json;
 
@@ -115,8 +115,7 @@ pub fn print_plan(global: &Global, plan: &v1::ChangePlan) -> Result<(), Failure>
     }
     if let count @ 1.. = count(RESTRICTION_KEPT) {
         print_message(&format!(
-            "warning: {} kept, so part of this change is left out; to apply that part too, run \
-             once without --keep-restrictions",
+            "warning: {} kept, so part of this change is left out. {RESTRICTION_REMEDY}",
             plural(count, "restriction")
         ));
     }

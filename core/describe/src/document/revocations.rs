@@ -12,7 +12,9 @@ use cvlan_core::node::wg_key_parse;
 use cvlan_core::policy::selector::Term;
 use cvlan_core::rejection::Rejection;
 use cvlan_core::rules::LEVEL_9;
-use cvlan_core::settings::{Lookup, OnConflict, Plan, ResourceKind, Review, Reviewer, Verdict};
+use cvlan_core::settings::{
+    Lookup, OnConflict, Plan, ResourceKind, Review, Reviewer, Verdict, restriction_conflict,
+};
 use cvlan_core::state::ledger::{Entry, EntryKey, EntryKind, Setting, Source};
 use cvlan_core::state::{Role, State, Status};
 use cvlan_proto::v1::{ChangeNote, ResourceChange};
@@ -151,13 +153,11 @@ fn check_moves(
             });
         let lost = edits.find_map(|key| original.ledger.edit(&key));
         if let Some(edit) = lost.or_else(|| rule_edits.find(|it| kept.contains(&&***it))) {
-            let detail = format!(
-                "moving {} to another CVLAN would undo a restriction that a command set ({}); \
-                 export the settings again, or omit --keep-restrictions",
+            return Err(restriction_conflict(&format!(
+                "moving {} to another CVLAN would undo a restriction that a command set ({})",
                 node_name(original, old),
                 edit.origin(planner.shows_users)
-            );
-            return Err(Rejection::conflict("change_conflict", detail));
+            )));
         }
     }
     Ok(())

@@ -16,11 +16,10 @@ pub(crate) use trimmed::Suspect;
 use crate::id::{Seq, TenantId};
 use crate::machine::Context;
 use crate::meta::Meta;
-use crate::policy::rule::{DEFAULT_RULE, Policy, Rule};
-use crate::policy::selector::Term;
+use crate::policy::rule::Policy;
 use crate::rejection::Rejection;
 use crate::settings::concerned_edits::{Edit, concerned_edits};
-use crate::settings::edit_target::{EditTarget, rule_named};
+use crate::settings::edit_target::EditTarget;
 use crate::settings::execute::execute;
 use crate::settings::resource::Lookup;
 use crate::settings::scratch::Scratch;
@@ -155,16 +154,7 @@ impl Merge {
             lost: Vec::new(),
             undone_last: Vec::new(),
         };
-        let policy = planned.policy();
-        let edits = edits.filter(|edit| match &edit.target {
-            EditTarget::Rule(name) => {
-                !rule_named(&policy, name).is_some_and(|it| is_catch_all(it))
-                    || !merge.is_abandoned(&policy, name)
-            }
-            _ => true,
-        });
-        let edits = Vec::from_iter(edits);
-        merge.undo_in_steps(edits, |edit, tenant| edit.target.copy(planned, tenant));
+        merge.undo_in_steps(edits.collect(), |edit, tenant| edit.target.copy(planned, tenant));
         merge.restore_groups(planned);
         (!merge.baselines.is_empty()).then(|| Box::new(merge))
     }
@@ -178,7 +168,7 @@ impl Merge {
 
     /// `earlier` is the tenant just before `event`.
     pub fn rewind(&mut self, event: Seq, earlier: &TenantState) {
-        let mut edits = Vec::from_iter(self.unread.extract_if(.., |it| it.entry.seq >= event));
+        let edits = Vec::from_iter(self.unread.extract_if(.., |it| it.entry.seq >= event));
         // A ledger has only the last edit of a field.
         for edit in &edits {
             match entry_before(&edit.entry, event, earlier) {
@@ -187,17 +177,6 @@ impl Merge {
                 None => {}
             }
         }
-        edits.retain(|edit| match &edit.target {
-            EditTarget::Rule(name) => {
-                let is_by_command = match earlier.has_complete_ledger() {
-                    true => earlier.ledger.edit(&Setting::new("rule", name).whole()).is_some(),
-                    // Without any version, the edit is also among the lost ones.
-                    false => edit.entry.former_versions().all(|it| it.created_by_command),
-                };
-                !self.is_harmless_deletion(&earlier.policy(), name, is_by_command)
-            }
-            _ => true,
-        });
         self.undo(&edits, |edit, tenant| edit.target.copy(earlier, tenant));
         if !edits.is_empty() {
             self.restore_groups(earlier);
@@ -224,7 +203,7 @@ impl Merge {
     pub(crate) fn finish(&mut self) -> Option<Suspect> {
         let wanted = self.wanted.clone();
         let lost = Vec::from_iter(self.unread.drain(..).chain(self.lost.drain(..)));
-        let inexact = self.undo_without_history(lost);
+        let inexact = self.undo_without_history(&lost);
         let mut assumed = self.assume(&inexact);
 
         // A grant that the set has too explains no difference between the set and its result.
@@ -244,34 +223,12 @@ impl Merge {
         self.unknown_route(&inexact)
     }
 
-    fn is_harmless_deletion(&self, earlier: &Policy, name: &str, is_by_command: bool) -> bool {
-        let may_be_abandoned =
-            is_by_command || rule_named(earlier, name).is_some_and(|it| is_catch_all(it));
-        may_be_abandoned && self.is_abandoned(earlier, name)
-    }
-
     fn enqueue(&mut self, edit: Edit) {
         match &edit.target {
-            EditTarget::Rule(name)
-                if name == DEFAULT_RULE && self.is_abandoned(&Policy::default(), name) => {}
             EditTarget::Tag(..) | EditTarget::Member(..) => self.undone_last.push(edit),
             _ if edit.entry.is_creation() => self.undone_last.push(edit),
             _ => self.unread.push(edit),
         }
-    }
-
-    /// Returns true if the rule is deleted, and the set has it under no name. Such a deletion restricts nothing unless a file
-    /// wrote the rule for certain pairs. Otherwise the end of a catch-all, or of an emergency rule, would forbid every grant.
-    fn is_abandoned(&self, earlier: &Policy, name: &str) -> bool {
-        let wanted = self.wanted.policy();
-        let is_successor = |old: &Rule, new: &Rule| {
-            let has_some_ports = earlier.ports(&old.ports).overlaps(&wanted.ports(&new.ports));
-            old.pairs == new.pairs
-                && (old.ports == new.ports || has_some_ports && !is_catch_all(old))
-        };
-        rule_named(&self.current.policy(), name).is_none()
-            && rule_named(earlier, name)
-                .is_none_or(|old| !wanted.rules.values().any(|new| is_successor(old, new)))
     }
 
     fn undo_in_steps(&mut self, edits: Vec<Edit>, undo: impl Fn(&Edit, &mut TenantState)) {
@@ -314,9 +271,4 @@ pub(super) fn entry_before(entry: &Entry, event: Seq, earlier: &TenantState) -> 
 fn steps(mut edits: Vec<Edit>, count: usize) -> Vec<Vec<Edit>> {
     edits.sort_by_key(|it| it.entry.seq);
     edits.rchunks(edits.len().div_ceil(count).max(1)).map(<[Edit]>::to_vec).collect()
-}
-
-/// Returns true if the rule allows everything, like the default rule.
-fn is_catch_all(rule: &Rule) -> bool {
-    rule.ports == ["all"] && rule.pairs.terms().all(|it| matches!(it, Term::Any | Term::SameCvlan))
 }

@@ -5,7 +5,7 @@
 
 use super::{Baseline, Certainty, Merge, STEPS_MAX, steps};
 use crate::id::Seq;
-use crate::settings::concerned_edits::{Edit, Treatment};
+use crate::settings::concerned_edits::Edit;
 use crate::settings::edit_target::EditTarget;
 use crate::settings::widening::{WorstCase, names_deleted_group};
 use crate::state::TenantState;
@@ -28,7 +28,7 @@ pub(crate) struct Suspect {
 
 impl Merge {
     /// Returns the edits that may have removed more access than the added baselines show.
-    pub(super) fn undo_without_history(&mut self, mut edits: Vec<Edit>) -> Vec<Edit> {
+    pub(super) fn undo_without_history(&mut self, edits: &[Edit]) -> Vec<Edit> {
         // A command may have created such a deny rule. No stored version shows the policy without it.
         let policy = self.current.policy();
         let denies = edits
@@ -36,7 +36,6 @@ impl Merge {
             .filter(|it| it.entry.key.detail.is_empty() && it.target.is_deny_in(&policy));
         self.undone_last.extend(denies.filter(|it| it.entry.has_all_versions()).cloned());
 
-        edits.retain(|it| !self.is_abandoned_in_ledger(it));
         let versions = edits.iter().flat_map(|it| it.entry.former_versions());
         let events = BTreeSet::from_iter(versions.map(|it| it.seq));
         let count = EXACT_STEPS_MAX.saturating_sub(self.baselines.len()).max(STEPS_MAX);
@@ -48,7 +47,7 @@ impl Merge {
                     .all(|it| events.contains(&it.seq) && !names_deleted_group(it, &self.current))
         };
         let inexact = Vec::from_iter(edits.iter().filter(|it| !is_exact(it)).cloned());
-        events.into_iter().for_each(|event| self.undo_event(&edits, Seq(event)));
+        events.into_iter().for_each(|event| self.undo_event(edits, Seq(event)));
         inexact
     }
 
@@ -72,8 +71,7 @@ impl Merge {
     pub(super) fn assume(&mut self, edits: &[Edit]) -> Vec<Baseline> {
         let known = self.baselines.len();
         let wanted = &self.wanted.clone();
-        let copied =
-            Vec::from_iter(edits.iter().filter(|it| it.treatment != Treatment::Widened).cloned());
+        let copied = Vec::from_iter(edits.iter().filter(|it| !it.is_widened).cloned());
         self.undo(&copied, |edit, tenant| edit.target.copy(wanted, tenant));
         let stand_in = self.baselines.drain(known..);
         let mut assumed =
@@ -130,14 +128,5 @@ impl Merge {
             is_legacy: entry.has_legacy_edit(),
         });
         suspects.min_by_key(|it| it.is_legacy)
-    }
-
-    fn is_abandoned_in_ledger(&self, Edit { entry, target, .. }: &Edit) -> bool {
-        let EditTarget::Rule(name) = target else { return false };
-        entry.has_all_versions()
-            && entry.former_versions().all(|version| {
-                let earlier = target.with_version(version, &self.current.policy());
-                self.is_harmless_deletion(&earlier, name, version.created_by_command)
-            })
     }
 }

@@ -31,9 +31,9 @@ eventually prints ledgerCompleted cvlanctl events -o json
 cvlanctl policy allow tag:staff tag:web tcp/80 --name web
 start_controller 1
 
-copied=(db:tcp/5432:db web:tcp/80:web lab:tcp/110:lab)
-refuses ') removed that access' apply_rules "${copied[@]}" ssh:tcp/22:web
-refuses ') removed that access' apply_rules "${copied[@]}" ssh:tcp/22:db
-write_rules "${copied[@]}" tls:tcp/8443:db
+outdated=('db:tcp/22,tcp/5432:db' 'web:tcp/22,tcp/80:web' lab:tcp/110:lab)
+refuses ') removed that access' apply_rules "${outdated[@]}" ssh:tcp/22:web
+refuses ') removed that access' apply_rules "${outdated[@]}" ssh:tcp/22:db
+write_rules "${outdated[@]}" tls:tcp/8443:db
 cvlanctl apply policy.yaml --keep-restrictions --refuse-unchecked --yes
-apply_rules "${copied[@]}" ssh:tcp/22:db
+apply_rules db:tcp/5432:db web:tcp/80:web lab:tcp/110:lab ssh:tcp/22:db

@@ -4,11 +4,12 @@ mod upgrade;
 
 use super::tests::{Documents as _, add_office, request};
 use cvlan_core::change::{ChangeCommand, Origin};
+use cvlan_core::group::GroupCommand;
 use cvlan_core::id::Seq;
 use cvlan_core::policy::analysis::merge::check_merge;
 use cvlan_core::rng::Rng;
 use cvlan_core::rules::{LEVEL_10, LEVEL_11};
-use cvlan_core::settings::{Doubt, Lookup, Surplus};
+use cvlan_core::settings::{Doubt, Lookup, RESTRICTION_REMEDY, Surplus};
 use cvlan_core::testing::{World, given_at, policy, tenant};
 use cvlan_core::{Command, State};
 use cvlan_proto::v1;
@@ -19,10 +20,12 @@ const NODES: [&str; 3] = ["web", "printer", "tv"];
 
 /// Statements, separated by `; `: a rule, an SSH rule, `service NAME PORTS`, `subnet NAME PREFIX`, `group NAME NODES`,
 /// `tags NODE TAGS`, `owners TAG SELECTORS`, `routers MODE`, or `route PREFIX in|out`. A rule that ends in ` briefly` expires.
+/// `unpruned` leaves the routes alone that the file lacks.
 fn file(text: &str) -> v1::ApplyRequest {
     let mut settings = json!({"groups": {}, "routes": [], "policy": {"rules": [], "services": [], "ssh": {"items": []}, "subnets": {"items": []}}});
     NODES.iter().for_each(|it| settings["nodes"][format!("net/{it}")] = json!({"tags": []}));
-    let list = |text: &str| Vec::from_iter(text.split(',').map(str::to_owned));
+    let mut pruned: &[&str] = &["routes", "groups"];
+    let list = |text: &str| Vec::from_iter(text.split_terminator(',').map(str::to_owned));
     for line in text.split("; ").filter(|it| !it.is_empty()) {
         let mut push = |path, value: Value| {
             settings.pointer_mut(path).unwrap().as_array_mut().unwrap().push(value)
@@ -39,8 +42,7 @@ fn file(text: &str) -> v1::ApplyRequest {
                 json!({"prefix": prefix, "via": "net/web", "masquerade": false, "inbound": mode == "in"}),
             ),
             ["group", name, nodes] => {
-                settings["groups"][name] =
-                    json!({"nodes": Vec::from_iter(nodes.split(',').map(|it| format!("net/{it}")))})
+                settings["groups"][name] = json!({"nodes": Vec::from_iter(nodes.split_terminator(',').map(|it| format!("net/{it}")))})
             }
             ["tags", node, tags] => {
                 settings["nodes"][format!("net/{node}")] = json!({"tags": list(tags)})
@@ -49,6 +51,7 @@ fn file(text: &str) -> v1::ApplyRequest {
                 settings["policy"]["tagOwners"] =
                     json!({"items": [{"name": tag, "owners": list(owners)}]})
             }
+            ["unpruned"] => pruned = &["groups"],
             ["routers", mode] => settings["policy"]["routers"] = json!(mode),
             [_, "as", ..] => push("/policy/ssh/items", json!(policy::ssh_rule(line))),
             _ => {
@@ -60,7 +63,7 @@ fn file(text: &str) -> v1::ApplyRequest {
             }
         }
     }
-    request(settings, &["routes", "groups"])
+    request(settings, pruned)
 }
 
 /// What shows the versions that the commands have replaced.
@@ -201,20 +204,20 @@ fn an_indirect_edit_undoes_the_restriction_of_neither_side() {
         (
             GROUP,
             &["ops tv>ops printer", "old allow 22 from group:ops to node:web; group ops printer>"],
-            "old>new & ops>sre",
+            "+new allow 22 from node:tv to node:web",
             "tcp/22",
         ),
         (
             GROUP,
             &["old allow 22 from group:ops to node:web; group ops tv>"],
-            "old>new & ops>sre",
+            "+new allow 22 from node:tv to node:web",
             "tcp/22",
         ),
         (DENIED, &["deny admin>deny admin,23"], "deny admin>deny admin,23 & 22,3389>22", ""),
         (
             TWO,
             &["one allow 1 from tag:a to any>", "two allow 2 from tag:a to any>"],
-            "two>new",
+            "+new allow 2 from tag:a to any",
             "tcp/2",
         ),
         (OPEN, &[" in> out"], "/24 in>/25 in", "tcp from addresses in 192.168.7.0/25"),
@@ -223,7 +226,7 @@ fn an_indirect_edit_undoes_the_restriction_of_neither_side() {
         (
             OPEN,
             &["route 192.168.7.0/24 in>"],
-            "7.0/24 in>0.0/16 out",
+            "7.0/24 in>0.0/16 out & +unpruned",
             "to addresses in 192.168.7.0/24",
         ),
         (OPEN, &[DENY], "22,3389>22", "tcp/3389 from node:tv to node:web. An earlier command"),
@@ -238,28 +241,28 @@ fn an_indirect_edit_undoes_the_restriction_of_neither_side() {
         (RULE, &["22,80>80"], "old>new", "tcp/22 from a future node that matches tag:a"),
         (RULE, &["22,80>80"], "old allow 22,80>new allow 80", ""),
         (RULE, &["22,80>80"], "old allow 22,80 from tag:a>other allow 22 from tag:b", ""),
-        (RULE, &["22,80>80"], "22,80>80 & +split allow 22 from tag:a to any", "tcp/22"),
+        (RULE, &["22,80>80"], "+split allow 22 from tag:a to any", "tcp/22"),
         (RULE, &["22,80>80"], "22,80>80,443 & +split allow 22 from tag:a to any", "tcp/22"),
-        (RULE, &["22,80>80"], "22,80>80 & :a>:a,tag:b & +new allow 22 from tag:a to any", "tcp/22"),
+        (RULE, &["22,80>80"], "22,80>80 & :a>:a,tag:b & +new allow 22 from tag:a to any", ""),
         (RULE, &["22,80>80"], "22,80>80 & :a>:a,tag:b", ""),
         (RULE, &["22,80>80"], "+tls allow 443 from tag:a to any", ""),
         (RULE, &["22,80>80,443"], "+", ""),
         (RULE, &["22,80>80", "80>81"], "old allow 22,80>new allow 22", "tcp/22"),
         (RULE, &["any>any briefly"], "old>new", "tcp/22, tcp/80"),
-        (RULE, &["old allow 22,80 from tag:a to any>"], "old>new", "tcp/22, tcp/80"),
+        (
+            RULE,
+            &["old allow 22,80 from tag:a to any>"],
+            "+new allow 22,80 from tag:a to any",
+            "tcp/22, tcp/80",
+        ),
         (RULE, &["+sos allow all from any to any", "sos allow all from any to any>"], "80>81", ""),
         ("", &[RULE, "22,80>80"], "+new allow 22,80 from tag:a to any", "tcp/22"),
         (RULE, &["22,80>80", "+freeze deny tcp from any to any"], "old>new", "tcp/22"),
-        (
-            "",
-            &[RULE, "old allow 22,80 from tag:a to any>"],
-            "+new allow 80 from tag:a to any",
-            "tcp/80",
-        ),
+        ("", &[RULE, "old allow 22,80 from tag:a to any>"], "+new allow 80 from tag:a to any", ""),
         ("old as own-name,git from any to node:web", &["own-name,>"], "old>new", "own-name"),
         (SERVICE, &["db,22>5432"], "5432>6432", "alone would block"),
         (MEMBERS, &["tv,web>web"], "ops>sre", "tcp/22 from node:tv"),
-        (MEMBERS, &["tags printer a>"], "tag:a>tag:b & printer a>printer b", "from node:printer"),
+        (MEMBERS, &["tags printer a>"], "tag:a>tag:b & printer a>printer a,b", "from node:printer"),
         (
             MEMBERS,
             &["+no deny 22 from group:ops to any"],
@@ -280,6 +283,7 @@ fn an_indirect_edit_undoes_the_restriction_of_neither_side() {
                 let detail = refusal(evidence, first, commands, commit).unwrap_or_default();
                 let is_expected =
                     detail.contains(refused) && detail.is_empty() == refused.is_empty();
+                assert!(detail.is_empty() || detail.ends_with(RESTRICTION_REMEDY), "{detail}");
                 assert!(is_expected, "{evidence:?} | {first} | {commands:?} | {commit}: {detail}");
             }
         }
@@ -313,11 +317,61 @@ fn a_file_may_remove_what_a_command_has_removed_too() {
 }
 
 #[test]
-fn a_file_may_replace_a_deleted_catch_all_but_not_rename_it() {
-    let mut pipeline = Pipeline::new("old allow all from any to any");
-    pipeline.command("");
-    assert!(pipeline.commit("new allow all from any to any").is_err());
-    assert_eq!(pipeline.commit("web allow 443 from any to any"), Ok(()));
+fn one_commit_that_has_the_edits_gives_the_result_of_two() {
+    const MEMBERS: &str = "r allow 22 from group:ops,tag:a to node:web; group ops web";
+    const TRIED: &str = "+try allow 8080 from any to node:web";
+    const GRANT: &str = "+new allow 22,8080 from any to node:web";
+    // The first file, the commands, and what the commit changes beyond them.
+    let rows: [(&str, &[&str], &str); 11] = [
+        (RULE, &[TRIED, "; try allow 8080 from any to node:web>"], GRANT),
+        (RULE, &[TRIED, "8080>22", "; try allow 22 from any to node:web>"], GRANT),
+        (RULE, &["old allow 22,80 from tag:a to any>"], GRANT),
+        (RULE, &["22,80>80"], GRANT),
+        (RULE, &["tag:a>tag:b"], "22,80>22,80,443 & +new allow 22 from tag:a to any"),
+        ("old allow all from any to any", &["old allow all from any to any>"], GRANT),
+        ("old as root,git from any to node:web", &["root,>"], "+new as root from any to node:web"),
+        (MEMBERS, &["ops web>ops web,tv", "web,tv>web"], "22 from group:ops,tag:a>22,23 from any"),
+        (MEMBERS, &["+tags tv a", "; tags tv a>"], GRANT),
+        ("r allow 22 from group:ops to node:web; group ops tv,web", &["tv,>"], GRANT),
+        ("r allow db from any to node:web; service db 22,80", &["22,>"], GRANT),
+    ];
+    for (first, commands, commit) in rows {
+        for evidence in [Evidence::Log, Evidence::Ledger, Evidence::Replay, Evidence::None] {
+            let mut pipeline = Pipeline::with(evidence, first);
+            let mut text = first.to_owned();
+            for command in commands {
+                text = edited(&text, command);
+                pipeline.command(&text);
+            }
+            let text = edited(&text, commit);
+            assert_eq!(pipeline.commit(&text), Ok(()), "{evidence:?} | {commands:?}");
+            assert_eq!(pipeline.world.plan(tenant(1), &file(&text), true).unwrap().items, []);
+        }
+    }
+}
+
+/// A commit that adds a tried rule under its name equals an export from before the rule's deletion.
+#[test]
+fn a_deleted_rule_returns_under_its_name_only_after_the_remedy() {
+    let with_rule = edited(RULE, "+try allow 8080 from any to node:web");
+    let mut pipeline = Pipeline::new(RULE);
+    pipeline.command(&with_rule);
+    pipeline.command(RULE);
+    for (text, rules) in [(&*with_rule, 1), (RULE, 1), (&*with_rule, 2)] {
+        assert_eq!(pipeline.commit(text), Ok(()));
+        assert_eq!(pipeline.world.first_tenant().policy().rules.len(), rules);
+    }
+}
+
+#[test]
+fn a_refusal_names_the_rename_of_a_group() {
+    let first = "r allow 22 from group:ops to node:web; group ops tv";
+    let mut pipeline = Pipeline::with(Evidence::Ledger, first);
+    let id = pipeline.world.first_tenant().group_find("ops").unwrap().id;
+    let request = v1::GroupUpdateRequest { name: Some("sre".to_owned()), ..Default::default() };
+    pipeline.world.ok(Command::Group(GroupCommand::Update { tenant: tenant(1), id, request }));
+    let detail = pipeline.commit(first).unwrap_err();
+    assert!(detail.contains("renamed a group of this rule to sre"), "{detail}");
 }
 
 #[test]
@@ -330,7 +384,7 @@ fn trimmed_history_refuses_a_rename_but_no_unrelated_grant() {
 }
 
 #[test]
-fn a_file_with_an_unrecorded_edit_returns_its_access_only_in_a_second_step() {
+fn an_unrecorded_edit_refuses_its_access_until_the_file_has_the_edit() {
     const SERVICE: &str = "r allow db from tag:a to any; service db 22,80";
     const SUBNET: &str = "r allow 22 from tag:a to subnet:lab; subnet lab 192.168.7.0/24";
     const ROUTE: &str = "r allow 22 from any to any; route 192.168.7.0/24 in";
@@ -353,21 +407,20 @@ fn a_file_with_an_unrecorded_edit_returns_its_access_only_in_a_second_step() {
         let copied = edited(first, command);
         let mut pipeline = Pipeline::with(Evidence::None, first);
         pipeline.command(&copied);
-        let detail = pipeline.commit(&edited(&copied, grant)).expect_err(command);
+        let detail = pipeline.commit(&edited(first, grant)).expect_err(command);
         assert!(detail.contains("too old"), "{command}: {detail}");
-        assert_eq!(pipeline.commit(&edited(&copied, UNRELATED)), Ok(()), "{command}");
         assert_eq!(pipeline.commit(&edited(&copied, grant)), Ok(()), "{command}");
     }
 }
 
 #[test]
-fn an_expired_rule_does_not_return_under_another_name() {
+fn a_file_that_still_has_an_expired_rule_does_not_copy_it() {
     for evidence in [Evidence::Log, Evidence::Ledger, Evidence::None] {
         let mut pipeline = Pipeline::with(evidence, RULE);
         pipeline.command(&edited(RULE, "any>any briefly"));
         pipeline.world.now_ms = 4_200_000_000_000;
         pipeline.command("other deny 23 from node:tv to node:web");
-        let detail = pipeline.commit(&edited(RULE, "old>new")).unwrap_err();
+        let detail = pipeline.commit(&edited(RULE, "+new allow 22 from tag:a to any")).unwrap_err();
         assert!(detail.contains("tcp/22"), "{evidence:?}: {detail}");
     }
 }
@@ -410,7 +463,7 @@ fn the_ledger_explains_some_edits_without_history() {
         (
             "r allow 22,80 from tag:a,tag:b to any",
             &["22,>", ",tag:b>"],
-            "22,> & +split allow 22 from tag:a to any",
+            "+split allow 22 from tag:a to any",
             true,
         ),
         (RULE, &["old allow 22,80 from tag:a to any>"], UNRELATED, true),
@@ -537,6 +590,25 @@ fn a_random_merge_is_as_safe_after_the_log_is_trimmed() {
     check_random_merges(Evidence::Ledger);
 }
 
+/// The commands' statements without the edits that the commit lacks. Only those edits are protected.
+fn without_lacked_edits(first: &[String], commands: &[String], commit: &[String]) -> String {
+    let statement = |((first, command), commit): ((&String, &String), &String)| {
+        let [old, new, wanted] = [first, command, commit].map(|it| Vec::from_iter(it.split(' ')));
+        match old[0] {
+            // Each entry of these lists is an edit.
+            "tags" | "group" => {
+                let [was, is, stated] =
+                    [&old, &new, &wanted].map(|it| BTreeSet::from_iter(it[2].split(',')));
+                let lacked = &(&was ^ &is) & &(&stated ^ &is);
+                format!("{} {} {}", old[0], old[1], Vec::from_iter(&is ^ &lacked).join(","))
+            }
+            _ if commit == command => command.clone(),
+            _ => first.clone(),
+        }
+    };
+    Vec::from_iter(first.iter().zip(commands).zip(commit).map(statement)).join("; ")
+}
+
 fn check_random_merges(evidence: Evidence) {
     const SLOTS: usize = 12;
     let seeds = if std::env::var_os("CVLAN_SOAK").is_some() { 1_500 } else { 80 };
@@ -547,8 +619,7 @@ fn check_random_merges(evidence: Evidence) {
         let mut rng = Rng(seed);
         let first = Vec::from_iter((0..SLOTS).map(|slot| random_line(&mut rng, slot)));
         let mut pipeline = Pipeline::with(evidence, &first.join("; "));
-        let base = access(&pipeline.world);
-        let mut untouched = base.clone();
+        let mut untouched = access(&pipeline.world);
         let mut commands = first.clone();
         let mut commit = first.clone();
         for _ in 0..=rng.below(3) {
@@ -564,9 +635,13 @@ fn check_random_merges(evidence: Evidence) {
             // The commit has the commands' edits, and a new rule.
             commit = [commands.clone(), vec![format!("new-{}", random_line(&mut rng, 0))]].concat();
         }
-        commit[rng.below(5) as usize].insert_str(0, "renamed-");
-        commit.rotate_left(rng.below(5) as usize);
+        let renamed = rng.below(5) as usize;
+        commit[renamed].insert_str(0, "renamed-");
         let is_unrelated = seed % 4 == 0;
+        let base =
+            without_lacked_edits(&first, &commands, if is_unrelated { &first } else { &commit });
+        let base = access(&Pipeline::new(&base).world);
+        commit.rotate_left(rng.below(5) as usize);
         let commit =
             if is_unrelated { edited(&first.join("; "), UNRELATED) } else { commit.join("; ") };
 

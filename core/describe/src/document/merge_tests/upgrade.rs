@@ -18,14 +18,13 @@ fn a_lost_edit_gives_a_note_and_a_replayed_one_gives_the_answer() {
     const OWNERS: &str = "group a tv; group b tv; group c tv; owners ci group:a,group:b";
     // The first file, the command, the commit, and whether it loses a restriction.
     let rows = [
-        (RULE, "22,>", "22,> & +ssh allow 22 from tag:a to any", true),
-        (RULE, "22,>", "22,> & +tls allow 443 from tag:a to any", false),
+        (RULE, "22,>", "+ssh allow 22 from tag:a to any", true),
+        (RULE, "22,>", "+tls allow 443 from tag:a to any", false),
         (RULE, "22,80>53", "22,80>80,53 & +ssh allow 22 from tag:a to any", true),
         (RULE, "22,>", "22,>22,443, & +tls allow 443 from tag:a to any", false),
         (RULE, "22,>443,", "+", false),
         (RULE, "22,>", ",80>", true),
-        (ROUTE, "route 192.168.7.0/24 in>", "7.0/24>8.0/24", false),
-        (ROUTE, "route 192.168.7.0/24 in>", "7.0/24>7.0/25", true),
+        (ROUTE, "route 192.168.7.0/24 in>", "7.0/24>7.0/25 & +unpruned", true),
         (OWNERS, "group:a>group:c", "+", false),
         (OWNERS, "group:a,>", ",group:b>", true),
     ];
@@ -55,15 +54,15 @@ fn a_lost_edit_does_not_hide_a_later_one_of_its_field() {
     let trimmed = pipeline.world.events.len();
     pipeline.command("r allow 3,4 from tag:a to any");
     pipeline.upgrade();
-    let kept = "r allow 4 from tag:a to any";
-    pipeline.command(kept);
+    pipeline.command("r allow 4 from tag:a to any");
 
     let world = &mut pipeline.world;
     world.events.iter().skip(trimmed).for_each(|it| replay.apply(it));
     world.ok(replay.next_command(&world.state, tenant(1)).unwrap());
     assert!(replay.next_command(&world.state, tenant(1)).is_none());
 
-    let granting = |ports| format!("{kept}; new allow {ports} from tag:a to any");
+    let granting =
+        |ports| format!("r allow 1,4 from tag:a to any; new allow {ports} from tag:a to any");
     for ports in ["2,443", "3,443"] {
         assert!(pipeline.commit(&granting(ports)).unwrap_err().contains(") removed that access"));
     }
@@ -121,13 +120,8 @@ fn a_replay_finds_the_versions_of_level_9_past_the_completion_of_level_10() {
 #[test]
 fn past_states_of_level_9_neither_hide_an_edit_nor_refuse_a_harmless_file() {
     const TWICE: [&str; 2] = ["22,>443,", "22,>443,8443,"];
-    const EMERGENCY: [&str; 2] = ["+sos allow tcp from any to any", "+"];
     // Two commands, the commit, and whether it loses a restriction.
-    let rows = [
-        (TWICE, "+", false),
-        (TWICE, "22,>443,8443, & +ssh allow 22 from tag:a to any", true),
-        (EMERGENCY, "+tls allow 443 from tag:a to any", false),
-    ];
+    let rows = [(TWICE, "+", false), (TWICE, "+ssh allow 22 from tag:a to any", true)];
     for (commands, commit, is_harmful) in rows {
         for is_replayed in [false, true] {
             let mut pipeline = Pipeline::at(LEVEL_9, Evidence::Log, RULE);

@@ -1,7 +1,7 @@
 //! Explains why the result of a merge should not allow some access.
 
 use crate::rejection::Rejection;
-use crate::settings::{Doubt, Suspect};
+use crate::settings::{Doubt, Suspect, restriction_conflict};
 
 pub(super) enum Excess {
     /// A command removed it.
@@ -24,40 +24,28 @@ impl Excess {
         let explain = |reason: &str| {
             format!("after this change, the policy would allow {}. {reason}", access())
         };
-        let refuse = |reason: &str| Err(Rejection::conflict("change_conflict", explain(reason)));
-        let (Suspect { origin, is_legacy }, suspicion, remedy) = match self {
+        let refuse = |reason: &str| Err(restriction_conflict(&explain(reason)));
+        let (Suspect { origin, is_legacy }, suspicion) = match self {
             Self::Returned { origin } => {
-                return refuse(&format!(
-                    "An earlier command ({origin}) removed that access, so nothing was applied. \
-                     Remove the access from your file too, or omit --keep-restrictions once to allow it again"
-                ));
+                return refuse(&format!("An earlier command ({origin}) removed that access"));
             }
             Self::Unwanted => {
                 return refuse(
                     "Your change alone would block that access. The access results from \
                      combining your change with an earlier command's edit, which --keep-restrictions \
-                     keeps. Nothing was applied. A plan without --keep-restrictions names the edited \
-                     settings; copy those edits into your file",
+                     keeps",
                 );
             }
-            Self::MayBeReturned(suspect) => (
-                suspect,
-                "removed that access",
-                "Copy the command's edit into your file, and apply the file without the new \
-                 access. Then add the access",
-            ),
-            Self::MayBeUnwanted(suspect) => (
-                suspect,
-                "given that access, which your change alone would block",
-                "A plan without --keep-restrictions names the edited settings; copy those edits \
-                 into your file",
-            ),
+            Self::MayBeReturned(suspect) => (suspect, "removed that access"),
+            Self::MayBeUnwanted(suspect) => {
+                (suspect, "given that access, which your change alone would block")
+            }
         };
         if doubt.as_ref().is_none_or(|it| it.is_legacy && !is_legacy) {
             let finding = explain(&format!(
                 "An earlier command ({origin}) may have {suspicion}, but the command is too old to check"
             ));
-            *doubt = Some(Doubt { finding, remedy, is_legacy });
+            *doubt = Some(Doubt { finding, is_legacy });
         }
         Ok(())
     }

@@ -19,7 +19,7 @@ use crate::policy::rule::{Effect, Policy, Rule};
 use crate::policy::segments::{Space, routed, topologies};
 use crate::policy::ssh_rule::{SshRule, check_text};
 use crate::rejection::Rejection;
-use crate::settings::{Certainty, Doubt, Merge, Suspect};
+use crate::settings::{Certainty, Doubt, Merge, RESTRICTION_REMEDY, Suspect};
 use crate::state::TenantState;
 use cvlan_base::policy::port::{Port, Ports};
 use cvlan_base::policy::ssh_account::Account;
@@ -58,10 +58,10 @@ pub fn check_merge(mut merge: Box<Merge>) -> Result<Option<Doubt>, Rejection> {
 }
 
 fn too_complex() -> Rejection {
-    let detail = "the policy is too complex for --keep-restrictions to compare this change with \
-        the edits of earlier commands. Nothing was applied. To accept the edits, run `cvlanctl \
-        export` and apply the unedited file with --keep-restrictions. Then make your change in \
-        that file";
+    let detail = format!(
+        "the policy is too complex for --keep-restrictions to compare this change with the edits \
+         of earlier commands. Nothing was applied. {RESTRICTION_REMEDY}"
+    );
     Rejection::conflict("policy_too_complex", detail)
 }
 
