@@ -5,8 +5,9 @@
 use serde_json::{Map, Value};
 use std::borrow::Cow;
 
-/// The order of keys, in the policy and in its items. Other keys follow.
-const KEY_ORDER: [&str; 23] = [
+/// The order of keys, in the policy and in every entry of an export. Other keys follow alphabetically.
+/// Users compare exports as text, so never add a key that a released export has.
+const KEY_ORDER: [&str; 22] = [
     "revision",
     "routers",
     "services",
@@ -29,7 +30,6 @@ const KEY_ORDER: [&str; 23] = [
     "ports",
     "expect",
     "until",
-    "description",
 ];
 /// Findings in a response. They are not part of the policy, and an older cvlanctl rejects a file
 /// that has them.
@@ -135,6 +135,16 @@ mod tests {
     fn findings_are_left_out() {
         let policy = json!({"rules": [], "routersNamed": ["a"], "failingTests": 1});
         assert_eq!(lines(&policy), ["rules: []"]);
+    }
+
+    #[test]
+    fn a_description_keeps_its_released_position() {
+        for line in [
+            "{approved: true, description: a, inbound: false, prefix: b, via: c}",
+            "{name: a, disabled: true, allow: [b], to: [c], until: d, description: e}",
+        ] {
+            assert_eq!(flow(&serde_saphyr::from_str(line).unwrap()), line);
+        }
     }
 
     #[test]
