@@ -143,7 +143,7 @@ fn ms(since: Instant) -> u64 {
 
 impl Report {
     fn text(&self) -> String {
-        let head = ["RELAY", "ROUND TRIP", "TCP", "UDP", "SEES THIS MACHINE AS", "IN USE"];
+        let head = ["RELAY", "TCP", "UDP", "SEES THIS MACHINE AS", "IN USE", "ROUND TRIP"];
         let mut rows = vec![head.map(str::to_owned).to_vec()];
         for relay in &self.relays {
             let ms = |ms: Option<u64>| ms.map_or("closed".to_owned(), |ms| format!("{ms} ms"));
@@ -153,11 +153,11 @@ impl Report {
             let round_trip = relay.round_trip_ms.map_or("-".to_owned(), |ms| format!("{ms:.1} ms"));
             rows.push(vec![
                 url,
-                round_trip,
                 ms(relay.tcp_ms),
                 ms(relay.udp_ms),
                 seen,
                 in_use.to_owned(),
+                round_trip,
             ]);
         }
         let proxy = match self.proxy.as_str() {
@@ -173,6 +173,26 @@ impl Report {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn later_columns_follow_those_that_scripts_read() {
+        let relay = Relay {
+            url: "https://a:1".into(),
+            in_use: true,
+            round_trip_ms: Some(2.5),
+            tcp_ms: Some(3),
+            udp_ms: None,
+            seen: None,
+        };
+        let report = Report { nat: "none", proxy: "none".into(), relays: vec![relay] };
+        let expected = "\
+NAT: none
+
+RELAY        TCP   UDP     SEES THIS MACHINE AS  IN USE  ROUND TRIP
+https://a:1  3 ms  closed  -                     yes     2.5 ms
+";
+        assert_eq!(report.text(), expected);
+    }
 
     #[test]
     fn nat_type_is_derived_from_observed_addresses() {
