@@ -321,10 +321,8 @@ pub(crate) fn link(
         return Err(Rejection::invalid("link_invalid", detail));
     }
     text_check("the subject", subject)?;
+    text_check("the external name", external_name)?;
     let sets_name = !external_name.is_empty();
-    if sets_name {
-        check_external_name(external_name)?;
-    }
     let current = user.identity.as_ref().filter(|identity| identity.provider == provider.id);
     // The external name marks the user as provisioned, so a link always has one.
     let external_name = match current.filter(|identity| identity.is_provisioned()) {
@@ -343,6 +341,10 @@ pub(crate) fn link(
         external_id: with_id.map(|identity| identity.external_id.clone()).unwrap_or_default(),
         ..current.cloned().unwrap_or_default()
     };
+    // A login finds the user by an id first, and the name is then only a label.
+    if identity.subject.is_empty() && identity.external_id.is_empty() {
+        check_external_name(&identity.external_name)?;
+    }
     check_identity_unused(state, provider, user.id, &identity)?;
     if current.is_some_and(|it| it.is_matched_by_name() && *it.subject != **subject) {
         check_no_node_gains_account(state, user)?;

@@ -94,6 +94,29 @@ fn a_link_by_subject_admits_an_unverified_account_and_still_awaits_the_directory
 }
 
 #[test]
+fn a_link_needs_a_usable_name_only_if_no_id_finds_the_user() {
+    let link = |subject: &str| {
+        let fields =
+            json!({"provider": "p1", "subject": subject, "externalName": "Ada <ada@x.org>"});
+        let request = from_value(fields).unwrap();
+        Command::User(UserCommand::Link { tenant: tenant(1), id: user(1), request })
+    };
+    let local = user_create(Some(1), 1, "ada", "basic");
+    let provisioned = provision(Action::CreateUser(user(1), named("ada@x.org", "a")));
+    for (create, subject) in [(&local, "a"), (&provisioned, "")] {
+        let mut w = with_provider(given());
+        w.ok(create.clone());
+        w.ok(link(subject));
+        w.ok(login(1, "a", "byron", None));
+        assert_eq!(w.state.user_by_identity(provider(1), "a").unwrap().id, user(1));
+    }
+
+    let mut w = with_provider(given());
+    w.ok(local);
+    assert_eq!(w.code(link("")), "link_invalid");
+}
+
+#[test]
 fn an_unlisted_new_employee_does_not_stop_a_sync() {
     let mut w = with_provider(given());
     w.ok(prepare(json!({})));
