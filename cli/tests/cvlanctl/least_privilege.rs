@@ -190,6 +190,8 @@ async fn the_start_of_recording_is_shown_once_and_is_no_warning() {
         let lines = output.out.lines().chain(output.err.lines());
         let starts = Vec::from_iter(lines.filter(|it| it.contains("recorded since")));
         assert!(starts.len() == 1 && !starts[0].to_lowercase().contains("warning"), "{output:?}");
+        assert!(!format!("{output:?}").contains("has no flow logs"), "{output:?}");
+        assert!(format!("{output:?}").contains("flow logs were off in lab"), "{output:?}");
     }
 }
 

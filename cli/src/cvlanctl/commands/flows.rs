@@ -217,12 +217,22 @@ pub fn recorded_since(coverage: &FlowCoverage) -> Option<String> {
     (!parts.is_empty()).then(|| format!("recorded {}", parts.join(", ")))
 }
 
+/// The warnings to show beside [`recorded_since`]. The last one describes the gaps before `starts`, if the controller lists those.
+pub fn other_warnings(coverage: &FlowCoverage) -> &[String] {
+    let is_before_start = |gap: &v1::FlowGap| gap.cause == "off" && gap.since == coverage.since;
+    let repeats_starts = !coverage.starts.is_empty() && coverage.gaps.iter().any(is_before_start);
+    match coverage.warnings.split_last() {
+        Some((_, others)) if repeats_starts => others,
+        _ => &coverage.warnings,
+    }
+}
+
 fn print_coverage(coverage: Option<&FlowCoverage>, shown: usize) {
     let Some(coverage) = coverage else { return };
     if let Some(start) = recorded_since(coverage) {
         print_message(&start);
     }
-    for warning in &coverage.warnings {
+    for warning in other_warnings(coverage) {
         print_message(&format!("warning: {warning}"));
     }
     if shown > 0 {

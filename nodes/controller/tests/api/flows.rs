@@ -44,8 +44,11 @@ async fn conversations(admin: &Session<'_>, query: &str) -> Vec<String> {
     rows(&list(admin, query).await["items"], "/from/name /to/name /port")
 }
 
+/// Omits the time before the switch, which every test has.
 async fn gaps(admin: &Session<'_>) -> Vec<String> {
-    rows(&list(admin, "").await["coverage"]["gaps"], "/name /cause /connections")
+    let mut gaps = rows(&list(admin, "").await["coverage"]["gaps"], "/name /cause /connections");
+    gaps.retain(|gap| gap != "prod off 0");
+    gaps
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -201,7 +204,7 @@ async fn an_offline_reporter_keeps_its_gap_when_it_is_deleted_or_flow_logs_end()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_new_switch_is_no_gap_but_a_lost_store_is() {
+async fn the_time_before_the_switch_is_a_gap_but_only_a_lost_store_makes_usage_unknown() {
     let controller = Controller::new().await;
     let admin = controller.admin().await;
     machines(&admin).await;
@@ -210,8 +213,13 @@ async fn a_new_switch_is_no_gap_but_a_lost_store_is() {
     let admin = controller.admin().await;
     let usage = admin.get("/tenants/acme/policy/usage").await.expect(200).json();
     assert_eq!(rows(&usage["rules"], "/state"), ["unused"]);
-    assert_eq!(rows(&usage["coverage"]["starts"], "/cvlan"), ["prod"]);
-    assert_eq!(usage["coverage"]["warnings"], json!([]));
+    let coverage = &usage["coverage"];
+    assert_eq!(rows(&coverage["starts"], "/cvlan"), ["prod"]);
+    assert_eq!(rows(&coverage["gaps"], "/name /cause"), ["prod off"]);
+    assert_eq!(coverage["gapCount"], 1);
+    assert_eq!(coverage["gaps"][0]["since"], coverage["since"]);
+    assert_eq!(coverage["gaps"][0]["until"], coverage["starts"][0]["since"]);
+    assert!(coverage["warnings"][0].as_str().unwrap().starts_with("prod has no flow logs"));
 
     let data = controller.running.app().site.data.clone();
     std::fs::rename(data.join("observations"), data.join("lost")).unwrap();

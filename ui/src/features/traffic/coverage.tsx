@@ -1,7 +1,7 @@
 import type { FlowCoverage } from "../../gen/cvlan/v1/flow";
 import { Icon } from "../../kit/icon";
 import { timeFull, withLocalTimes } from "../../lib/format";
-import { startsText } from "./model";
+import { startsText, withoutStartGaps } from "./model";
 
 interface CoverageProps {
   of: FlowCoverage | undefined;
@@ -14,7 +14,7 @@ interface CoverageProps {
 export function Coverage({ of, open = false, className = "" }: CoverageProps) {
   if (!of) return null;
 
-  const [first, ...others] = new Set(of.warnings.map(withLocalTimes));
+  const [first, ...others] = new Set(withoutStartGaps(of).warnings.map(withLocalTimes));
   const starts = startsText(of.starts);
   const isFull = !first && !starts;
   const period = `${timeFull(of.since)} to ${timeFull(of.until)}`;

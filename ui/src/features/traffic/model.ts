@@ -1,5 +1,5 @@
 /** The filters of the Traffic page, and what the page makes of the graph's edges. */
-import type { FlowEdge, FlowStart } from "../../gen/cvlan/v1/flow";
+import type { FlowCoverage, FlowEdge, FlowStart } from "../../gen/cvlan/v1/flow";
 import { filterQuery } from "../../lib/filter";
 import { bytes, count, plural, timeFull } from "../../lib/format";
 import { ROUTE_TRAFFIC, routeHref } from "../../lib/route";
@@ -71,6 +71,14 @@ export const draftOf = ({ from, to, ports }: FlowEdge): RuleDraft => ({
   to: [to],
   ports: ports.filter((port) => /^(tcp|udp)\//.test(port)),
 });
+
+/** Removes the gaps before `starts`, and the last warning, which describes them. The UI shows that time as "Recorded since". */
+export function withoutStartGaps(coverage: FlowCoverage): FlowCoverage {
+  const gaps = coverage.gaps.filter(({ cause, since }) => cause !== "off" || since !== coverage.since);
+  // An earlier controller omits `starts`, or those gaps.
+  if (!coverage.starts?.length || gaps.length === coverage.gaps.length) return coverage;
+  return { ...coverage, gaps, warnings: coverage.warnings.slice(0, -1) };
+}
 
 const STARTS_NAMED_MAX = 5;
 

@@ -2,6 +2,7 @@
 import type { FlowCoverage, FlowGraph } from "../../gen/cvlan/v1/flow";
 import { bytes, count, dateShort, hourShort, timeShort } from "../../lib/format";
 import type { Period } from "../../lib/period";
+import { withoutStartGaps } from "./model";
 
 export interface Span {
   start: number;
@@ -33,7 +34,7 @@ export function axisOf({ coverage, periods, periodSeconds }: FlowGraph) {
   if (!hasLength(range)) return undefined;
 
   // Some laptop is always offline, which would shade the whole axis.
-  const losses = coverage.gaps.filter(({ cause }) => cause !== "offline");
+  const losses = withoutStartGaps(coverage).gaps.filter(({ cause }) => cause !== "offline");
   const gaps = losses.map((gap) => intersect(spanOf(gap), range)).filter(hasLength);
   const bars = periods.map(({ since = "", ...sums }): Bar => {
     const start = Date.parse(since);

@@ -8,7 +8,17 @@ import { draftHref, draftParse } from "../access/draft";
 import { replayText } from "../access/words";
 import { cvlanFold } from "../cvlan/model";
 import { layoutOf } from "../diagram/layout";
-import { connectionsOf, draftOf, edgesShown, FLOW_FILTER, isDenied, portsText, startsText, trafficHref } from "./model";
+import {
+  connectionsOf,
+  draftOf,
+  edgesShown,
+  FLOW_FILTER,
+  isDenied,
+  portsText,
+  startsText,
+  trafficHref,
+  withoutStartGaps,
+} from "./model";
 import { axisOf, periodOf, ticksOf } from "./periods";
 
 const edge = (from: string, to: string, more: Partial<FlowEdge> = {}) => ({
@@ -109,8 +119,12 @@ it("the time axis clips its bars, and shades losses and the time before recordin
     until: utc("12:30"),
     cvlansOn: ["office"],
     starts: [{ cvlan: "office", since: utc("10:10") }],
-    gaps: [gap("crash", "12:10"), gap("offline", "10:20")],
+    gaps: [gap("crash", "12:10"), gap("offline", "10:20"), { ...gap("off", "08:30"), until: utc("10:10") }],
+    warnings: ["a crash", "no flow logs at first"],
   };
+  expect(withoutStartGaps(coverage).warnings).toEqual(["a crash"]);
+  expect(withoutStartGaps({ ...coverage, starts: [] }).warnings).toEqual(coverage.warnings);
+  expect(withoutStartGaps({ ...coverage, gaps: [] }).warnings).toEqual(coverage.warnings);
   const periods = ["10:00", "12:00"].map((since) => ({ since: utc(since), allowed: "5", denied: "0", bytes: "9" }));
   const graph = { ...FLOW_GRAPH, coverage, periods, periodSeconds: 3600 };
   const axis = axisOf(graph);

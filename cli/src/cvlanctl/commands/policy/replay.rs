@@ -5,7 +5,7 @@ use crate::api::client::Client;
 use crate::api::parsed::Parsed;
 use crate::api::path::Query;
 use crate::clock::time_or_age;
-use crate::commands::flows::recorded_since;
+use crate::commands::flows::{other_warnings, recorded_since};
 use crate::commands::policy::output::{strings, table_rows, warn};
 use crate::failure::Failure;
 use crate::output::cell::Cell;
@@ -236,7 +236,7 @@ fn print_summary(replay: &FlowReplay) {
         replay.blocked_count,
         replay.unblocked_count
     ));
-    warn(coverage.warnings);
+    warn(other_warnings(&coverage).to_vec());
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! `cvlanctl policy suggest`: prints the controller's suggestion as a policy file, with its evidence as comments.
 
 use crate::api::parsed::Parsed;
-use crate::commands::flows::recorded_since;
+use crate::commands::flows::{other_warnings, recorded_since};
 use crate::commands::policy::request::PolicyClient;
 use crate::commands::policy::usage::Period;
 use crate::commands::policy::yaml;
@@ -31,7 +31,7 @@ impl PolicyClient<'_> {
 }
 
 fn warnings(suggestion: &PolicySuggestion) -> impl Iterator<Item = &String> {
-    suggestion.coverage.iter().flat_map(|coverage| &coverage.warnings).chain(&suggestion.warnings)
+    suggestion.coverage.iter().flat_map(other_warnings).chain(&suggestion.warnings)
 }
 
 fn file_lines(suggestion: &Parsed<PolicySuggestion>) -> Vec<String> {

@@ -2,7 +2,7 @@
 
 use crate::api::path::Query;
 use crate::clock::time_or_age;
-use crate::commands::flows::recorded_since;
+use crate::commands::flows::{other_warnings, recorded_since};
 use crate::commands::policy::request::PolicyClient;
 use crate::failure::Failure;
 use crate::output::noun::{Noun, columns};
@@ -55,6 +55,6 @@ impl PolicyClient<'_> {
         if let Some(start) = usage.coverage.as_ref().and_then(recorded_since) {
             print_message(&start);
         }
-        Ok(usage.message.coverage.unwrap_or_default().warnings)
+        Ok(usage.coverage.iter().flat_map(other_warnings).cloned().collect())
     }
 }

@@ -111,6 +111,7 @@ impl Coverage {
         if lost.is_none() && first.since_ms > window.since_ms {
             let since = Some(timestamp(first.since_ms));
             self.message.starts.push(v1::FlowStart { cvlan: cvlan.name.to_string(), since });
+            self.add_gap(GAP_OFF, &cvlan.name, Window { until_ms: first.since_ms, ..window });
         }
         let ends = on.iter().skip(1).map(|it| it.since_ms).chain([window.until_ms]);
         for (before, until_ms) in on.iter().zip(ends) {
@@ -181,7 +182,7 @@ fn offline_gap(tenant: &TenantState, reporter: NodeId, within: Window) -> Option
     Some(Gap { reporter, cause: GAP_OFFLINE.to_owned(), time, connections: 0 })
 }
 
-/// One sentence for each cause.
+/// One sentence for each cause. The gaps before `starts` have their own, which comes last, so that clients can replace it.
 fn warnings(coverage: &v1::FlowCoverage, queried: Queried) -> Vec<String> {
     let mut warnings = Vec::new();
     if !coverage.cvlans_off.is_empty() {
@@ -189,7 +190,9 @@ fn warnings(coverage: &v1::FlowCoverage, queried: Queried) -> Vec<String> {
         warnings.push(format!("flow logs were off in {names}"));
     }
 
-    let gaps = by_cause(&coverage.gaps, |gap| &gap.cause);
+    let (before_starts, gaps): (Vec<_>, Vec<_>) =
+        coverage.gaps.iter().partition(|gap| gap.cause == GAP_OFF && gap.since == coverage.since);
+    let gaps = by_cause(gaps, |gap| &gap.cause);
     warnings.extend(gaps.into_iter().map(|(cause, gaps)| gap_warning(cause, &gaps, queried)));
 
     let unobserved = by_cause(&coverage.unobserved, |node| &node.cause);
@@ -203,6 +206,9 @@ fn warnings(coverage: &v1::FlowCoverage, queried: Queried) -> Vec<String> {
         let names = list(nodes.iter().map(|node| &node.name));
         format!("{kind} do not report flows, so their connections appear only if the other end reports them: {names}")
     }));
+    if !before_starts.is_empty() {
+        warnings.push(gap_warning(GAP_OFF, &before_starts, queried));
+    }
     warnings
 }
 
@@ -244,9 +250,12 @@ fn gap_warning(cause: &str, gaps: &[&v1::FlowGap], queried: Queried) -> String {
     }
 }
 
-fn by_cause<T>(items: &[T], cause: fn(&T) -> &String) -> BTreeMap<&str, Vec<&T>> {
+fn by_cause<'i, T>(
+    items: impl IntoIterator<Item = &'i T>,
+    cause: fn(&T) -> &String,
+) -> BTreeMap<&'i str, Vec<&'i T>> {
     let mut groups = BTreeMap::<_, Vec<_>>::new();
-    items.iter().for_each(|item| groups.entry(cause(item).as_str()).or_default().push(item));
+    items.into_iter().for_each(|item| groups.entry(cause(item).as_str()).or_default().push(item));
     groups
 }
 
