@@ -108,7 +108,11 @@ fn required_access(settings: &EnvFile) -> Vec<(String, Access)> {
         let accesses = match name.as_str() {
             _ if value.is_empty() => Vec::new(),
             "CVLAN_DATA_DIR" if Path::new(value) == Path::new(DATA) => Vec::new(),
-            "CVLAN_DATA_DIR" | "CVLAN_BACKUP_DIR" | "CVLAN_HISTORY_EXPORT" => {
+            "CVLAN_BACKUP_DIR_DEFAULT" if settings.get("CVLAN_BACKUP_DIR").is_some() => Vec::new(),
+            "CVLAN_DATA_DIR"
+            | "CVLAN_BACKUP_DIR"
+            | "CVLAN_BACKUP_DIR_DEFAULT"
+            | "CVLAN_HISTORY_EXPORT" => {
                 vec![Access::Directory(value.into())]
             }
             "CVLAN_SINK" => {
@@ -249,6 +253,8 @@ mod tests {
             ("CVLAN_DATA_DIR=/var/lib/cvlan-api/", vec![]),
             ("CVLAN_VIEWS=postgres://ann:x@db/net", vec![]),
             ("CVLAN_DATA_DIR=/srv/cvlan", vec![Directory("/srv/cvlan".into())]),
+            ("CVLAN_BACKUP_DIR_DEFAULT=/a", vec![Directory("/a".into())]),
+            ("CVLAN_BACKUP_DIR_DEFAULT=/a\nCVLAN_BACKUP_DIR=/b", vec![Directory("/b".into())]),
             (" CVLAN_BACKUP_DIR='/my backups'\r", vec![Directory("/my backups".into())]),
             (
                 "CVLAN_TLS_KEY=\"/etc/ssl/private/a.key\"",

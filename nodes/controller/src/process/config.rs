@@ -143,6 +143,8 @@ settings! {
     offloads_off: Vec<String>, "CVLAN_MACHINES_OFFLOADS_OFF", "NAME" [value_delimiter = ',', value_parser = ["udp-send", "udp-receive", "tun-tcp", "tun-udp"]] yaml "one_or_many";
     /// Write periodic backups of the log to this directory; each is verified after writing
     backup_dir: PathBuf, "CVLAN_BACKUP_DIR", "DIR";
+    /// The backup directory if no flag, variable or file sets --backup-dir; `setup` sets it
+    backup_dir_default: PathBuf, "CVLAN_BACKUP_DIR_DEFAULT", "DIR";
     /// Seconds between backups [default: 86400, a day]
     backup_every: NonZeroU64, "CVLAN_BACKUP_EVERY", "SECONDS" [value_parser = trimmed::<NonZeroU64>];
     /// Number of backups to keep in --backup-dir [default: 7]
@@ -395,7 +397,11 @@ impl Settings {
             step_ca: text(self.step_ca),
             step_ca_root: text(self.step_ca_root),
             step_ca_provisioner: text(self.step_ca_provisioner),
-            backup_dir: path("--backup-dir", self.backup_dir, dir)?,
+            backup_dir: match path("--backup-dir", self.backup_dir, dir)? {
+                None => path("--backup-dir-default", self.backup_dir_default, dir)?,
+                chosen => chosen,
+            },
+            backup_dir_default: None,
             history_export: path("--history-export", self.history_export, dir)?,
             join_token_file: path("--join-token-file", self.join_token_file, file)?,
             sink_ca: path("--sink-ca", self.sink_ca, file)?,
@@ -776,6 +782,16 @@ mod tests {
         };
         assert_eq!(nothing.options().unwrap(), usual);
         assert_eq!(file("\u{feff}data-dir: /srv/cvlan\r\n").unwrap().data_dir, yaml_dir());
+    }
+
+    #[test]
+    fn the_default_backup_directory_yields_to_every_source() {
+        let environment =
+            Settings { backup_dir_default: Some("/default".into()), ..Settings::default() };
+        for (yaml, expected) in [("", "/default"), ("backup-dir: /share", "/share")] {
+            let options = environment.clone().or(file(yaml).unwrap()).options().unwrap();
+            assert_eq!(options.backup.unwrap().dir, Path::new(expected));
+        }
     }
 
     fn yaml_dir() -> Option<PathBuf> {

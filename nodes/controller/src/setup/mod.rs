@@ -80,8 +80,12 @@ impl Setup {
         let url = urls.first().context("the controller has no URL")?;
         report!("the controller is running at {url}");
         if let Some(dir) = settings.backup_dir() {
+            let exception = match settings.is_backup_dir_default() {
+                true => ", unless you set CVLAN_BACKUP_DIR",
+                false => "",
+            };
             report!(
-                "it writes backups to {dir}; copy them to another host regularly, with the keys in {}",
+                "it writes backups to {dir}{exception}; copy them to another host regularly, with the keys in {}",
                 keys_dir.display()
             );
         }

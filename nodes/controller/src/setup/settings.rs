@@ -14,8 +14,10 @@ const API_LISTEN: &str = "CVLAN_LISTEN";
 const API_PORT: &str = "8443";
 const API_URL: &str = "CVLAN_ADVERTISE_API";
 const BACKUP_DIR: &str = "CVLAN_BACKUP_DIR";
+/// systemd lets the file override drop-ins, and variables override a YAML file. The default therefore has its own variable.
+const BACKUP_DIR_DEFAULT: &str = "CVLAN_BACKUP_DIR_DEFAULT";
 /// It is outside the data directory, which a restore needs empty.
-const BACKUP_DIR_DEFAULT: &str = "/var/lib/cvlan-backups";
+const BACKUPS: &str = "/var/lib/cvlan-backups";
 /// For each listener: its listen variable, default port, advertise variable and URL scheme.
 const PORTS: [(&str, &str, &str, &str); 3] = [
     (API_LISTEN, API_PORT, API_URL, "https://"),
@@ -102,7 +104,12 @@ impl ServiceSettings {
     }
 
     pub fn backup_dir(&self) -> Option<&str> {
-        self.variables.get(BACKUP_DIR)
+        effective(&self.variables, BACKUP_DIR)
+    }
+
+    /// A setting outside the file, such as a drop-in, may then name another directory.
+    pub fn is_backup_dir_default(&self) -> bool {
+        self.variables.get(BACKUP_DIR).is_none()
     }
 
     /// Returns true if the controller joins an existing cluster.
@@ -133,8 +140,14 @@ impl ServiceSettings {
     }
 }
 
+fn effective<'f>(file: &'f EnvFile, name: &str) -> Option<&'f str> {
+    file.get(name).or(file.get(BACKUP_DIR_DEFAULT).filter(|_| name == BACKUP_DIR))
+}
+
 /// Unless `given` overrides it, the controller advertises `host` with the ports that it listens on, and makes backups.
-fn with_defaults(host: &str, EnvFile(mut given): EnvFile) -> EnvFile {
+fn with_defaults(host: &str, given: EnvFile) -> EnvFile {
+    let has_backup_dir = given.get(BACKUP_DIR).is_some();
+    let EnvFile(mut given) = given;
     let mut all = Vec::new();
     let mut add = |name: &str, default_value: String| {
         let at = given.iter().position(|(other, _)| other == name);
@@ -147,7 +160,9 @@ fn with_defaults(host: &str, EnvFile(mut given): EnvFile) -> EnvFile {
         let port = port_of(&address);
         add(advertise, format!("{scheme}{host}:{port}"));
     }
-    add(BACKUP_DIR, BACKUP_DIR_DEFAULT.to_owned());
+    if !has_backup_dir {
+        add(BACKUP_DIR_DEFAULT, BACKUPS.to_owned());
+    }
     all.append(&mut given);
     EnvFile(all)
 }
@@ -157,7 +172,7 @@ fn with_defaults(host: &str, EnvFile(mut given): EnvFile) -> EnvFile {
 fn check_agreement(host: &str, given: &EnvFile, file: &EnvFile) -> anyhow::Result<()> {
     for (name, _) in &given.0 {
         ensure!(
-            given.get(name) == file.get(name),
+            given.get(name) == effective(file, name),
             "{SETTINGS} does not have the value that you gave for {name}, and setup never changes \
              that file (hint: set {name} in the file and run `systemctl restart cvlan-api`, or \
              omit the option)"
@@ -235,9 +250,17 @@ mod tests {
 
     #[test]
     fn only_new_settings_turn_on_backups() {
-        assert_eq!(settings(&[]).unwrap().backup_dir(), Some(BACKUP_DIR_DEFAULT));
+        assert_eq!(settings(&[]).unwrap().backup_dir(), Some(BACKUPS));
         assert_eq!(settings(&["--backup-dir", "/b"]).unwrap().backup_dir(), Some("/b"));
         assert_eq!(settings_with(&[], Some("")).unwrap().backup_dir(), None);
+    }
+
+    #[test]
+    fn the_default_backup_directory_overrides_no_drop_in() {
+        let written = settings(&[]).unwrap().text();
+        assert_eq!(EnvFile::parse(&written).get(BACKUP_DIR), None);
+        assert!(settings_with(&["--backup-dir", BACKUPS], Some(&written)).is_ok());
+        assert!(settings_with(&["--backup-dir", "/b"], Some(&written)).is_err());
     }
 
     #[test]
