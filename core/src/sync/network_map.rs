@@ -272,7 +272,9 @@ impl NodeView {
         let own_name = self.tenant.own_name(node);
         peer.own_name =
             own_name.filter(|_| vouch && self.tenant.publishes_own_names()).map(str::to_owned);
-        peer.trusts_address = (vouch && self.tenant.trusts_ssh_address(node)).then_some(true);
+        // During an outage, sources block their containers from these servers. An upgrade protects a machine of 0.4 instead.
+        peer.trusts_address =
+            (vouch && node.is_app() && self.tenant.trusts_ssh_address(node)).then_some(true);
         peer.must_vouch = vouch.then(|| match node.reached {
             Reached::Directly => self.tenant.direct_ssh_source(node) != SshSource::Shared,
             Reached::AsGateway => self.gateway_ssh_source != SshSource::Shared,

@@ -53,7 +53,7 @@ pub struct MapPeer {
     pub own_name: Option<String>,
     /// Its SSH connections have its identity only if it vouches for them. For a device, the gateway's flag decides.
     pub must_vouch: bool,
-    /// It may serve SSH by identity without asking this machine to vouch.
+    /// It is an app that may serve SSH by identity, and never asks this machine to vouch.
     pub trusts_address: bool,
 }
 

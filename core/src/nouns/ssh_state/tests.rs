@@ -14,7 +14,8 @@ use crate::policy::access::peer_labels;
 use crate::presence::PresenceCommand;
 use crate::sync::Capabilities;
 use crate::sync::network_map::{node_view, scopes};
-use crate::testing::fleet::presence;
+use crate::testing::apps::{actor_of, app_login, by_token, set_apps};
+use crate::testing::fleet::{presence, token_with};
 use crate::testing::{World, cvlan, given, machine, node, tenant, vrouter, vrouter_joined};
 use crate::vrouter::VRouterCommand;
 use base64::Engine as _;
@@ -168,6 +169,33 @@ fn a_server_that_trusts_addresses_refuses_a_source_until_that_has_a_rule() {
         let tenant = &w.state.tenants[&tenant(1)];
         let labels = peer_labels(tenant, &tenant.nodes[&node(1)]);
         assert_eq!(labels.ends_with(&vouched_only_labels()), lacks_rule);
+    }
+}
+
+#[test]
+fn only_an_app_that_may_serve_ssh_is_blocked_during_an_outage() {
+    const APP: u8 = 3;
+    let is_blocked = |w: &World, n| {
+        let view = node_view(&w.state, node(SERVER)).unwrap();
+        let fields = Capabilities { vouch: true, ..Capabilities::default() }.peer_fields();
+        view.peer_for_features(&view.tenant.nodes[&node(n)], fields).trusts_address()
+    };
+    let mut w = world();
+    w.ok(runs("0.4.0"));
+    assert!(!is_blocked(&w, 1));
+
+    w.ok(set_apps(true));
+    w.ok(token_with(2, serde_json::json!({})));
+    let login = app_login(APP, APP, by_token(2));
+    w.when(actor_of(&login), Command::Node(NodeCommand::AppLogin(login.into()))).unwrap();
+    w.ok(presence(APP.into(), true));
+    for (server, expected) in [(Unknown, true), (Off, false), (On, true)] {
+        let state = Some(SshRecord::new(Shared, server).to_proto());
+        let app = v1::NodeSsh { node_id: node(APP.into()).text(), state, peer_changed: false };
+        let nodes = v1::PresenceSshChanged { nodes: vec![app] };
+        let member = MemberId::FOUNDER;
+        w.ok(Command::Presence(PresenceCommand::Ssh { tenant: tenant(1), member, nodes }));
+        assert_eq!(is_blocked(&w, APP.into()), expected, "{server:?}");
     }
 }
 

@@ -8,10 +8,17 @@ use cvlan_base::id::Checkpoint;
 use cvlan_base::sync::SUPPORTED_FEATURES;
 use rusqlite::{Connection, OptionalExtension, Transaction};
 
+/// Change it if stored peers are outdated although no feature is new. Version 0.5 stored `trusts_address` for machines too.
+const PEERS_REVISION: &str = "peers-2";
+
+fn current_features() -> String {
+    format!("{},{PEERS_REVISION}", SUPPORTED_FEATURES.join(","))
+}
+
 /// Returns true if another version synced the peers. An older version leaves this table unchanged.
 pub(super) fn needs_resync(sql: &Connection) -> Result<bool, StoreError> {
     sql.execute_batch("CREATE TABLE IF NOT EXISTS knows (features TEXT NOT NULL) STRICT")?;
-    Ok(synced_features(sql)? != Some(SUPPORTED_FEATURES.join(",")))
+    Ok(synced_features(sql)? != Some(current_features()))
 }
 
 /// Returns true if a version with this feature synced up to the stored checkpoint.
@@ -33,7 +40,7 @@ pub(super) fn mark_synced(tx: &Transaction<'_>, at: &Checkpoint) -> rusqlite::Re
 }
 
 fn feature_stamp(checkpoint: &str) -> String {
-    format!("{} {checkpoint}", SUPPORTED_FEATURES.join(","))
+    format!("{} {checkpoint}", current_features())
 }
 
 impl Store {
@@ -91,7 +98,8 @@ mod tests {
         drop(store);
         let store = Store::open(dir.path()).unwrap();
         assert!(!store.needs_resync());
-        store.sql.execute("UPDATE knows SET features = 'relay'", []).unwrap();
+        let stamp_of_0_5 = format!("{} {}", SUPPORTED_FEATURES.join(","), cp(5));
+        store.sql.execute("UPDATE knows SET features = ?", [stamp_of_0_5]).unwrap();
         drop(store);
         let mut store = Store::open(dir.path()).unwrap();
         assert_eq!(

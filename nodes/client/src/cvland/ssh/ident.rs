@@ -4,7 +4,7 @@
 //! source therefore holds a forwarded SYN to one of its SSH destinations until that server confirms that it will ask.
 //!
 //! Such a server may have a rule that the source has not received. The controllers withhold a source's first rule from it until
-//! the source reports that rule. For later rules, a source without a controller treats all such servers as its destinations.
+//! the source reports that rule. For later rules, a source without a controller treats all apps that serve SSH as its destinations.
 
 use crate::ssh::consent;
 use crate::userspace::Stack;
@@ -340,7 +340,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_source_without_a_controller_expects_a_rule_at_each_server_that_would_not_ask() {
+    async fn a_source_without_a_controller_expects_a_rule_at_each_app_that_serves_ssh() {
         let elsewhere = v1::AccessEnd { any_of: vec![vec![7; 8]], except: Vec::new() };
         let rule = v1::AccessRule { to: Some(elsewhere), ..Default::default() };
         let flow = SshFlow { client: ([10, 0, 0, 1], 40_000).into(), server: [10, 0, 0, 2].into() };
