@@ -614,8 +614,8 @@ fn check_random_merges(evidence: Evidence) {
     let seeds = if std::env::var_os("CVLAN_SOAK").is_some() { 1_500 } else { 80 };
     let mut refused = 0;
     let mut failures = Vec::new();
-    // The last two have a subnet that loses its route.
-    for seed in (0..seeds).chain([192, 296]) {
+    // In 192 and 296, a subnet loses its route. In 515, an edit that the commit has makes another edit a grant.
+    for seed in (0..seeds).chain([192, 296, 515]) {
         let mut rng = Rng(seed);
         let first = Vec::from_iter((0..SLOTS).map(|slot| random_line(&mut rng, slot)));
         let mut pipeline = Pipeline::with(evidence, &first.join("; "));
@@ -650,8 +650,9 @@ fn check_random_merges(evidence: Evidence) {
             Err(detail) if is_unrelated => failures.push(format!("{story}\n{detail}")),
             Err(_) => refused += 1,
             Ok(()) => {
-                // Access that one command removed and another gave again is that command's grant.
-                let by_file = &untouched - &access(&Pipeline::new(&commit).world);
+                // Access that one command removed and another gave again is that command's grant. So is access that
+                // exists only with the edits that the commit lacks.
+                let by_file = &(&untouched & &base) - &access(&Pipeline::new(&commit).world);
                 let taken = &(&base - &current) | &by_file;
                 let returned = &taken & &access(&pipeline.world);
                 failures.extend(returned.first().map(|it| format!("{story}\nallows {it}")));
