@@ -184,6 +184,7 @@ async fn a_deletion_is_replayed_before_its_prompt_and_needs_no_flows_scope() {
 #[tokio::test]
 async fn the_start_of_recording_is_shown_once_and_is_no_warning() {
     let office = Office::with_traffic().await;
+    office.admin.run("cvlan create lab").ok();
     let preview = format!("policy preview -f {}", office.write("closed.yaml", "rules: []"));
     for line in ["flows", "policy show --usage", "policy suggest", preview.as_str()] {
         let output = office.admin.run(line).ok();
