@@ -192,8 +192,16 @@ impl Reduced {
             ssh_positions: Vec::new(),
             test_positions: Vec::new(),
         };
+        let disabled =
+            BTreeSet::from_iter(names.policy.disabled_rules.values().map(|it| &*it.name));
         for (rule, position) in request.rules.iter().zip(1..) {
-            if let Some(rule) = absent.reduce_rule(planner, ResourceKind::Rule, rule, position)? {
+            if let Some(mut rule) =
+                absent.reduce_rule(planner, ResourceKind::Rule, rule, position)?
+            {
+                // Unlike a policy file, a document also enables a deny rule that version 0.5 has disabled.
+                if !rule.deny.is_empty() && disabled.contains(rule.name.as_str()) {
+                    rule.disabled.get_or_insert(false);
+                }
                 reduced.request.rules.push(rule);
                 reduced.rule_positions.push(position);
             }

@@ -107,11 +107,13 @@ pub(super) fn check_skipped_machines(
 
 /// The nodes that a change removes from a group, a rule, a route or a DNS record.
 fn dropped_nodes(item: &ResourceChange) -> BTreeSet<NodeId> {
-    let ids = |values: &[String]| -> BTreeSet<NodeId> {
-        let terms = values.iter().flat_map(|it| it.split('+'));
-        terms.filter_map(|it| it.trim_start_matches("node:").parse().ok()).collect()
-    };
-    item.fields.iter().flat_map(|it| &ids(&it.before) - &ids(&it.after)).collect()
+    item.fields.iter().flat_map(|it| &node_ids(&it.before) - &node_ids(&it.after)).collect()
+}
+
+/// The ids among a field's values or selectors. Those of other kinds match no node.
+pub(super) fn node_ids(values: &[String]) -> BTreeSet<NodeId> {
+    let terms = values.iter().flat_map(|it| it.split('+'));
+    terms.filter_map(|it| it.trim_start_matches("node:").parse().ok()).collect()
 }
 
 /// The cases in which the ledger holds no name: a user's machine, a name that another machine has taken, and a renamed CVLAN.

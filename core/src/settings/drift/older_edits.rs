@@ -34,9 +34,12 @@ pub fn adopt_older_edits(state: &mut State, id: TenantId) {
     let adopted = Vec::from_iter(adopted);
 
     let Some(tenant) = state.tenant_mut(id) else { return };
+    let last_rule = tenant.policy().last_number;
     let ledger = Arc::make_mut(&mut tenant.ledger);
     adopted.into_iter().for_each(|entry| ledger.insert(entry));
-    ledger.drift.get_or_insert_default().has_older_edits = true;
+    let record = ledger.drift.get_or_insert_default();
+    record.has_older_edits = true;
+    record.last_older_rule = last_rule;
 }
 
 fn setting_of(lookup: Lookup<'_>, edit: &Entry) -> Option<(Slot, String)> {

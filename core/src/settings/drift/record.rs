@@ -237,8 +237,7 @@ impl Recorder<'_> {
 
     /// The edits follow the resource. The name that the files know keeps an entry, because they would create it again.
     fn rename(&mut self, old: &Version, slot: &Slot) {
-        let is_known =
-            !old.slot.was_empty(self.ledger) && old.slot.stack(self.ledger, NAME).is_empty();
+        let is_known = old.slot.stack(self.ledger, NAME).is_empty();
         for edit in old.slot.entries(self.ledger).iter().filter_map(DriftEntry::of) {
             if edit.part != EXISTENCE || edit.entry.values.is_empty() {
                 self.ledger.remove(&edit.entry.key);

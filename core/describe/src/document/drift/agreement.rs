@@ -13,7 +13,7 @@ use cvlan_core::rules::LEVEL_12;
 use cvlan_core::settings::drift::{DriftEntry, EXISTENCE, NAME, Slot, overwrites};
 use cvlan_core::settings::{Lookup, Plan, ResourceKind};
 use cvlan_core::state::CvlanState;
-use cvlan_core::state::ledger::EntryKey;
+use cvlan_core::state::ledger::{EntryKey, Setting};
 use cvlan_proto::v1::{self, ResourceChange};
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -73,8 +73,6 @@ pub(super) struct Scope<'p> {
     pub listed: Entries,
     /// The kinds of which the document lists every resource that it wants.
     pub complete: BTreeSet<ResourceKind>,
-    /// The rules that are off after the plan.
-    disabled: BTreeSet<EntryId>,
 }
 
 impl<'p> Scope<'p> {
@@ -97,21 +95,10 @@ impl<'p> Scope<'p> {
             ]
         });
         let lists = lists.filter_map(|(kind, is_listed)| is_listed.then_some(kind));
-
-        let policy = planner.tenant().policy();
-        let rules = policy
-            .all_rules()
-            .filter(|it| it.is_disabled)
-            .map(|it| (ResourceKind::Rule, it.name.to_string()));
-        let ssh = policy
-            .all_ssh()
-            .filter(|it| it.is_disabled)
-            .map(|it| (ResourceKind::SshRule, it.name.to_string()));
         Self {
             planner,
             listed: listed.collect(),
             complete: pruned.map(Section::kind).chain(lists).collect(),
-            disabled: rules.chain(ssh).collect(),
         }
     }
 
@@ -129,7 +116,10 @@ impl<'p> Scope<'p> {
         let is_stated = |field| entry.get(field).is_some_and(|it: &Value| !it.is_null());
         match edit.field() {
             EXISTENCE | NAME => true,
-            "disabled" => is_stated("disabled") || !self.disabled.contains(&id),
+            "disabled" => !self
+                .planner
+                .kept_disabled
+                .contains(&Setting::new(kind.as_str(), &id.1).field("disabled")),
             field => is_stated(field) || kind.is_policy() && field != "description",
         }
     }

@@ -66,7 +66,8 @@ pub(super) fn patch(
 fn with_changes(entry: &Value, old: &Value, new: &Value) -> Value {
     let mut fields = entry.as_object().cloned().unwrap_or_default();
     let names = [old, new].into_iter().filter_map(Value::as_object).flat_map(|it| it.keys());
-    for name in names.filter(|name| old.get(name) != new.get(name)) {
+    // An omitted `disabled` would enable a rule that these changes turn into a deny rule.
+    for name in names.filter(|name| old.get(name) != new.get(name) || *name == "disabled") {
         match new.get(name) {
             Some(value) => fields.insert(name.clone(), value.clone()),
             None => fields.remove(name),

@@ -13,12 +13,14 @@ pub(super) use agreement::acknowledge;
 use crate::document::PlanError;
 use crate::document::path::invalid;
 use crate::document::planner::Planner;
+use crate::document::renamed::node_ids;
+use cvlan_core::id::NodeId;
 use cvlan_core::machine::Context;
 use cvlan_core::name::plural;
 use cvlan_core::rejection::{Rejection, level_needed};
 use cvlan_core::rules::{LEVEL_12, timestamp};
 use cvlan_core::settings::drift::{DriftEntry, Overwrite, overwrites};
-use cvlan_core::settings::{Lookup, Plan, SettingNames};
+use cvlan_core::settings::{Action, Lookup, Plan, SettingNames};
 use cvlan_core::state::State;
 use cvlan_core::state::ledger::Entry;
 use cvlan_proto::v1::{self, FieldChange, ResourceChange};
@@ -92,11 +94,35 @@ pub(super) fn check(
         shows_users: planner.shows_users,
     };
     let mut drift = list_edits(&conflicts, &names);
-    let rest = Vec::from_iter(conflicts.iter().filter_map(Conflict::rest));
+    let rest = harmless_part(&conflicts);
     let patch = lines::patch(planner, request, (state, context), &rest)?;
     drift.put = Some(patch.put);
     drift.remove = Some(patch.remove);
     Err(PlanError { rejection: rejection(&drift), drift: Some(Box::new(drift)) })
+}
+
+/// The plan without its parts that overwrite edits. It keeps each node that one of those edits refers to, and refers
+/// to no node that stays deleted.
+fn harmless_part(conflicts: &[Conflict<'_>]) -> Vec<ResourceChange> {
+    let withheld = conflicts.iter().flat_map(|conflict| {
+        conflict.overwrites.iter().flat_map(|it| match &it.change {
+            Some(change) => std::slice::from_ref(change),
+            None => &conflict.item.fields,
+        })
+    });
+    let needed = BTreeSet::from_iter(withheld.flat_map(|it| node_ids(&it.before)));
+    let is_needed = |it: &ResourceChange| {
+        it.action == Action::Delete.as_str() && needed.contains(&NodeId::of(&it.id))
+    };
+    let absent = conflicts
+        .iter()
+        .filter(|it| it.item.action == Action::Create.as_str() && !it.overwrites.is_empty());
+    let absent = BTreeSet::<NodeId>::from_iter(absent.filter_map(|it| it.item.id.parse().ok()));
+    let is_dangling = |item: &ResourceChange| {
+        item.fields.iter().any(|it| !it.is_set && !node_ids(&it.after).is_disjoint(&absent))
+    };
+    let rest = conflicts.iter().filter_map(Conflict::rest);
+    rest.filter(|it| !is_needed(it) && !is_dangling(it)).collect()
 }
 
 impl Conflict<'_> {
