@@ -2,7 +2,7 @@
 
 use crate::Command;
 use crate::change::ChangeCommand;
-use crate::event::{LEVEL_10, timestamp};
+use crate::event::{LEVEL_10, LEVEL_11, timestamp};
 use crate::group::GroupCommand;
 use crate::id::Seq;
 use crate::policy::{Policy, PolicyCommand};
@@ -10,7 +10,7 @@ use crate::testing::policy::{
     DBA, changed, request, rule, set_disabled, set_rules, set_ssh_rules, ssh_section,
     update_command, world,
 };
-use crate::testing::{World, tenant};
+use crate::testing::{World, given_at, tenant};
 use cvlan_proto::v1;
 use serde_json::{Value, from_value, json};
 
@@ -66,6 +66,26 @@ fn a_whole_policy_without_the_field_keeps_only_allow_rules_of_the_same_name_disa
         request.ssh = ssh.and_then(|it| ssh_section(&[it]));
         assert_eq!(enabled(&changed(&w, &before, &request).unwrap()), expected, "{request:?}");
     }
+}
+
+#[test]
+fn a_deny_rule_from_before_the_upgrade_stays_disabled_until_it_is_changed() {
+    let mut w = given_at(LEVEL_11);
+    set_rules(&mut w, &[CI]);
+    w.ok(set_disabled(&w, "ci", true));
+    w.raise_level();
+    let enabled_by = |w: &World, text| {
+        enabled(&changed(w, &w.first_tenant().policy(), &request(&[text, OTHER])).unwrap())
+    };
+    const OTHER: &str = "other allow tcp/22 from any to any";
+    assert_eq!(enabled_by(&w, CI), "other");
+    w.ok(update(&w, json!({"setRules": [rule(OTHER)]})));
+    w.restart();
+    assert_eq!(enabled_by(&w, CI), "other");
+    assert_eq!(enabled_by(&w, "ci deny tcp from tag:ci to any"), "other ci");
+    w.ok(set_disabled(&w, "ci", false));
+    w.ok(set_disabled(&w, "ci", true));
+    assert_eq!(enabled_by(&w, CI), "other ci");
 }
 
 #[test]

@@ -6,6 +6,7 @@
 //! ```
 
 mod inheritance;
+mod older_denies;
 mod ssh;
 
 use crate::id::Seq;
@@ -87,6 +88,10 @@ impl Draft {
             let locate = |error: FieldError| error.at("rule", (at, rules.len()), Some(&item.name));
             let mut rule = parser.rule(item).map_err(locate)?;
             parser.current.complete(&mut rule, item);
+            if item.disabled.is_none() && older_denies::stays_disabled(names, &rule) {
+                rule.is_disabled = true;
+                parser.current.kept_disabled.insert(rule.name.clone());
+            }
             if !existing.insert(rule.name.clone()) {
                 return Err(locate(FieldError::new(
                     "name",

@@ -1,5 +1,6 @@
 # shellcheck shell=bash
-# A file without `disabled` enables its deny rule. Its disabled allow rule stays off, and is a difference.
+# A settings file without `disabled` enables its deny rule, and a policy file does not.
+# Its disabled allow rule stays off, and is a difference.
 # An unchanged import keeps a rule off, and one that renumbers the rule is refused.
 # Entry: 0.6.0 An omitted `disabled`
 # From: 0.5.0
@@ -24,6 +25,9 @@ cvlanctl apply policy.yaml --yes
 are_disabled '["open", "shut"]'
 
 upgrade
+sed 's/^policy: //' policy.yaml >rules.yaml
+prints "will stay disabled" released cvlanctl policy apply -f rules.yaml --yes
+are_disabled '["open", "shut"]'
 prints "will stay disabled" released cvlanctl apply policy.yaml --yes
 are_disabled '["open"]'
 plan_exits_with 3

@@ -74,8 +74,8 @@ export interface ChangeNote {
   /** Empty if the note is about the whole resource. */
   field: string;
   /**
-   * Left out: changed_since, not_restorable, kept (a newer resource), revocation_kept, restriction_kept, author_deleted, or the
-   * error code of the noun that refused.
+   * Left out: changed_since, not_restorable, kept (a newer resource), revocation_kept, restriction_kept, rule_disabled,
+   * author_deleted, or the error code of the noun that refused.
    * Applied: address_changed, restart_agent, certificate_expired, revocation_undone, restriction_undone, grants_certificates,
    * certificate_warning, restriction_unchecked.
    */
@@ -147,6 +147,8 @@ export interface LedgerReferences {
   items: LedgerReference[];
   /** Identifies the document by the CVLANs, nodes and users that it lists. */
   outline: string;
+  /** True if the document was applied with fail_on_drift. Added in feature level 12. */
+  checkedDrift?: boolean | undefined;
 }
 
 /** LedgerReference identifies an entry of a tenant's ledger (core/src/state/ledger.rs). */

@@ -82,7 +82,10 @@ export interface FlowCoverage {
   gapCount: number;
   /** All of this for display, a sentence each. Empty if nothing is missing. */
   warnings: string[];
-  /** The CVLANs whose flow logs were turned on within the queried time. The time before that is no gap. */
+  /**
+   * The CVLANs whose flow logs were turned on within the queried time. The time before that is also a gap `off`, which
+   * the last of `warnings` describes.
+   */
   starts: FlowStart[];
 }
 

@@ -102,7 +102,7 @@ export interface PolicyRule {
     | string
     | undefined;
   /**
-   * A disabled rule has no effect. In a request, absent keeps a disabled rule disabled, and false enables it.
+   * A disabled rule has no effect. In a request, absent enables a deny rule, and keeps a disabled allow rule disabled.
    * This field and `description` were added in feature level 11.
    */
   disabled?: boolean | undefined;

@@ -252,5 +252,16 @@ export interface ApplyRequest {
     | boolean
     | undefined;
   /** As in RevertRequest. */
-  refuseUnchecked?: boolean | undefined;
+  refuseUnchecked?:
+    | boolean
+    | undefined;
+  /**
+   * Fails with the code drift if the plan would overwrite a setting that was changed outside the files since they last
+   * agreed with the tenant. It needs feature level 12, and excludes keep_restrictions.
+   */
+  failOnDrift?:
+    | boolean
+    | undefined;
+  /** With fail_on_drift. Strings: the events of the edits that the plan may overwrite, as in DriftEdit. */
+  overwrite?: Array<any> | undefined;
 }

@@ -612,6 +612,23 @@ export interface SavedLedger {
   outline: string;
   /** It has the edits of the whole retained history. Since feature level 10. */
   complete: boolean;
+  /** Since feature level 12. */
+  drift?: SavedDriftRecord | undefined;
+}
+
+/** SavedDriftRecord is what a ledger needs to record drift, besides its entries. */
+export interface SavedDriftRecord {
+  /** The edits from before feature level 12 have their entries. */
+  hasOlderEdits: boolean;
+  /** A document was applied with fail_on_drift. */
+  hasPipeline: boolean;
+  /** The last command that wrote a setting, and its first event. */
+  command: Uint8Array;
+  firstSeq: string;
+  /** That command is an apply of the files. */
+  isFiles: boolean;
+  /** The highest number of a rule from before feature level 12. */
+  lastOlderRule: number;
 }
 
 export interface SavedLedgerEntry {

@@ -90,7 +90,10 @@ export interface Peer {
   mustVouch?:
     | boolean
     | undefined;
-  /** It may serve SSH by identity without asking the source to vouch. Absent if false, and for agents without the feature "vouch". */
+  /**
+   * It is an app that may serve SSH by identity without asking the source to vouch. Absent if false, and for agents without
+   * the feature "vouch".
+   */
   trustsAddress?: boolean | undefined;
 }
 

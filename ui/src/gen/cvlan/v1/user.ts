@@ -2,6 +2,7 @@
 // source: cvlan/v1/user.proto
 
 /* eslint-disable */
+import type { Drift } from "./drift";
 import type { UserProvisioned } from "./provisioning";
 
 export const protobufPackage = "cvlan.v1";
@@ -360,7 +361,11 @@ export interface Problem {
     | string
     | undefined;
   /** Set if the error is about one item of a list in the request. */
-  location?: ProblemLocation | undefined;
+  location?:
+    | ProblemLocation
+    | undefined;
+  /** Set if the code is drift. */
+  drift?: Drift | undefined;
 }
 
 /** ProblemLocation identifies the item that an error is about. */
