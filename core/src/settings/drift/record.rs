@@ -266,8 +266,8 @@ impl Recorder<'_> {
         let mut fields = old.compare(new, slot.kind);
         // A provider owns the users of its groups.
         let has_source = !new.list("source").is_empty();
-        fields
-            .retain(|it| !UNWRITTEN.contains(&&*it.field) && !(has_source && it.field == "users"));
+        fields.retain(|it| !UNWRITTEN.contains(&&*it.field));
+        fields.retain(|it| !has_source || it.field != "users");
         for PartChange { part, change } in split_into_parts(fields) {
             let field = slot.kind.field(&change.field);
             if !self.is_edit() {
