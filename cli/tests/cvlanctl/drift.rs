@@ -33,7 +33,8 @@ fn a_failure_names_the_edits_and_prints_lines_that_end_it() {
     let report: serde_json::Value = serde_json::from_str(&json.out).unwrap();
     let [rule, group] = [0, 1].map(|at| report["drift"]["edits"][at]["event"].as_str().unwrap());
     assert!(failed.err.contains(&format!("--overwrite {rule} {group}")), "{failed:?}");
-    assert_eq!(run(&shell, &format!("{PLAN} --overwrite {rule}")).exit, 1);
+    let partial = run(&shell, &format!("{PLAN} --overwrite {rule}"));
+    assert!(partial.err.contains(&format!("--overwrite {rule} {group}")), "{partial:?}");
     assert_eq!(run(&shell, &format!("{PLAN} --overwrite {rule},{group}")).exit, 3);
 
     // The printed lines are a whole file here.

@@ -62,9 +62,16 @@ fn with_undone_renames<'d, E>(
     let is_missing = |name: &&String| planner.fails_on_drift() && !exists(planner, section, name);
     for name in entries.keys().filter(is_missing) {
         let was = renames.get(name.as_str());
-        let current = [name].into_iter().chain(was).find_map(|it| renamed_to(planner, section, it));
-        renames
-            .extend(current.filter(|it| !entries.contains_key(it)).map(|it| (name.as_str(), it)));
+        let first = [name].into_iter().chain(was).find_map(|it| renamed_to(planner, section, it));
+        // Its present name may be another entry's, whose resource was renamed too.
+        let mut chain = Vec::from_iter(first.map(|current| (name.as_str(), current)));
+        while let Some((listed, _)) = chain.last().and_then(|(_, it)| entries.get_key_value(it)) {
+            match renamed_to(planner, section, listed).filter(|_| chain.len() < entries.len()) {
+                Some(current) => chain.push((listed, current)),
+                None => chain.clear(),
+            }
+        }
+        renames.extend(chain);
     }
     renames
 }

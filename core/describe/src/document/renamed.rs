@@ -3,7 +3,7 @@
 //! A plan skips a machine that it cannot find. If that machine only has another name, the plan must not take its routes, rules
 //! and groups away.
 
-use crate::document::export::{node_name, node_name_by_id};
+use crate::document::export::{cvlan_name, node_name, node_name_by_id};
 use crate::document::nodes::names_owner;
 use crate::document::path::Section;
 use crate::document::planner::Planner;
@@ -16,6 +16,7 @@ use cvlan_core::state::{Node, TenantState};
 use cvlan_proto::v1::{self, ResourceChange};
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use uuid::Uuid;
 
 /// The key in a document of the resource that a command has renamed out of this slot. `original` has the ledger.
 pub(super) fn current_name(
@@ -23,11 +24,14 @@ pub(super) fn current_name(
     original: &TenantState,
     slot: &Slot,
 ) -> Option<String> {
-    let id = slot.former_id(&original.ledger)?;
-    match slot.kind {
-        ResourceKind::Cvlan => Some(tenant.cvlans.get(&CvlanId::of(&id))?.record.name.to_string()),
-        ResourceKind::Group => Some(tenant.groups.get(&GroupId::of(&id))?.name.to_string()),
-        ResourceKind::Node => node_name_by_id(tenant, NodeId::of(&id)),
+    key_by_id(tenant, slot.kind, &slot.former_id(&original.ledger)?)
+}
+
+pub(super) fn key_by_id(tenant: &TenantState, kind: ResourceKind, id: &str) -> Option<String> {
+    match kind {
+        ResourceKind::Cvlan => Some(tenant.cvlans.get(&CvlanId::of(id))?.record.name.to_string()),
+        ResourceKind::Group => Some(tenant.groups.get(&GroupId::of(id))?.name.to_string()),
+        ResourceKind::Node => node_name_by_id(tenant, NodeId::of(id)),
         _ => None,
     }
 }
@@ -87,45 +91,76 @@ pub(super) fn check_skipped_machines(
         return Ok(());
     }
 
-    let deletions = planner.original.ledger.iter();
-    let deletions =
-        deletions.filter(|it| matches!(it.key.kind, EntryKind::Deleted | EntryKind::Lost));
-    let deletions = BTreeSet::from_iter(deletions.map(|it| it.seq));
-    let skipped = settings.nodes.iter().filter(|(name, _)| planner.absent_machines.contains(*name));
-    for (name, entry) in skipped {
-        let label = name.split_once('/').map_or("", |(_, label)| label);
-        for node in &dropped {
-            let held = planner.original.ledger.get(&EntryKind::NameHeld.key(node.cvlan, label));
-            let rename = held.filter(|it| it.seq <= node.revision && !deletions.contains(&it.seq));
-            if rename.is_some() || may_be_meant(planner, name, entry, node) {
-                return Err(refusal(planner, name, node, rename.map(Arc::as_ref)));
-            }
+    let held = held_names(planner);
+    for node in dropped {
+        let by_hold = || {
+            let (name, entry) = held
+                .iter()
+                .find(|(_, it)| it.key.subject == node.cvlan.text() && it.seq <= node.revision)?;
+            Some(((*name).clone(), Some((*entry).clone())))
+        };
+        if let Some((name, rename)) = skipped_name(planner, settings, node).or_else(by_hold) {
+            return Err(refusal(planner, &name, node, rename.as_deref()));
         }
     }
     Ok(())
 }
 
+/// The skipped machines whose name a server has left by a rename. Those entries do not say which server it was.
+fn held_names(planner: &Planner) -> Vec<(&String, &Arc<Entry>)> {
+    let ledger = &planner.original.ledger;
+    let deletions =
+        ledger.iter().filter(|it| matches!(it.key.kind, EntryKind::Deleted | EntryKind::Lost));
+    let deletions = BTreeSet::from_iter(deletions.map(|it| it.seq));
+    let held = planner.absent_machines.iter().filter_map(|name| {
+        let (cvlan, label) = name.split_once('/')?;
+        let entry =
+            ledger.get(&EntryKind::NameHeld.key(planner.cvlan_named(cvlan)?.record.id, label))?;
+        (!deletions.contains(&entry.seq)).then_some((name, entry))
+    });
+    held.collect()
+}
+
 /// The nodes that a change removes from a group, a rule, a route or a DNS record.
 fn dropped_nodes(item: &ResourceChange) -> BTreeSet<NodeId> {
-    item.fields.iter().flat_map(|it| &node_ids(&it.before) - &node_ids(&it.after)).collect()
+    let dropped = item.fields.iter().flat_map(|it| &ids_in(&it.before) - &ids_in(&it.after));
+    dropped.map(NodeId).collect()
 }
 
-/// The ids among a field's values or selectors. Those of other kinds match no node.
-pub(super) fn node_ids(values: &[String]) -> BTreeSet<NodeId> {
-    let terms = values.iter().flat_map(|it| it.split('+'));
-    terms.filter_map(|it| it.trim_start_matches("node:").parse().ok()).collect()
+/// The ids among a field's values or selectors.
+pub(super) fn ids_in(values: &[String]) -> BTreeSet<Uuid> {
+    values.iter().flat_map(|it| it.split(['+', ':'])).filter_map(|it| it.parse().ok()).collect()
 }
 
-/// The cases in which the ledger holds no name: a user's machine, a name that another machine has taken, and a renamed CVLAN.
-fn may_be_meant(planner: &Planner, name: &str, entry: &v1::NodeSettings, node: &Node) -> bool {
-    let (cvlan, label) = name.split_once('/').unwrap_or_default();
-    match planner.original.cvlan_names.get(cvlan) {
-        Some(id) if *id == node.cvlan => {
-            planner.any_node_named(name).is_some() || names_owner(planner, node, entry.owner())
-        }
-        Some(_) => false,
-        None => *node.name == *label || names_owner(planner, node, entry.owner()),
-    }
+/// The skipped entry that has a present or former name of the node, and the rename if it is known.
+fn skipped_name(
+    planner: &Planner,
+    settings: &v1::Settings,
+    node: &Node,
+) -> Option<(String, Option<Arc<Entry>>)> {
+    let original = &planner.original;
+    let renames = Slot::node(node.cvlan, &node.name).edits_of(&original.ledger, NAME);
+    let renames = renames.into_iter().filter(|it| it.part == NAME);
+    let mut labels = Vec::from_iter(renames.map(|it| (it.entry.values.concat(), Some(it.entry))));
+    labels.push((node.name.to_string(), None));
+    // Below feature level 12, nothing has recorded the rename of a user's machine. Its first name was its host name.
+    let [hostname, ..] = node.about();
+    labels.extend(node.owner.map(|_| (hostname.to_lowercase(), None)));
+
+    // A document that has the former name of a CVLAN creates another one.
+    let created =
+        settings.cvlans.keys().filter(|name| !original.cvlan_names.contains_key(name.as_str()));
+    let cvlans = created.map(String::as_str).chain([cvlan_name(planner.tenant(), node.cvlan)]);
+    let mut names = cvlans.flat_map(|cvlan| {
+        labels.iter().map(move |(label, rename)| (format!("{cvlan}/{label}"), rename.clone()))
+    });
+    names.find(|(name, _)| {
+        let is_same_owner = |entry: &v1::NodeSettings| {
+            entry.owner.as_ref().is_none_or(|it| names_owner(planner, node, it))
+        };
+        planner.absent_machines.contains(name)
+            && settings.nodes.get(name).is_some_and(is_same_owner)
+    })
 }
 
 fn refusal(planner: &Planner, name: &str, node: &Node, rename: Option<&Entry>) -> Rejection {

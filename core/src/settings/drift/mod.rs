@@ -19,10 +19,13 @@ mod record;
 pub use older_edits::adopt_older_edits;
 pub(crate) use record::apply_and_record;
 
+use crate::id::Seq;
 use crate::settings::fields::{Action, Fields, ResourceKind};
 use crate::settings::resource::Lookup;
 use crate::state::ledger::{Entry, EntryKind, Ledger};
-use cvlan_proto::v1::{FieldChange, ResourceChange};
+use cvlan_proto::v1::{FieldChange, LedgerReference, ResourceChange};
+use older_edits::UNKNOWN;
+use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::sync::Arc;
 
@@ -125,6 +128,15 @@ impl DriftEntry {
         ledger.with_prefix(PREFIX.to_owned()).filter_map(Self::of)
     }
 
+    /// The reference that makes one value of this creation an edit of its own.
+    pub fn split_off(&self, part: &str) -> LedgerReference {
+        EntryKind::Drifted.key(self.slot.subject(part), self.event).to_reference(Seq(0))
+    }
+
+    pub fn is_creation(&self) -> bool {
+        self.part == EXISTENCE && self.entry.values.is_empty()
+    }
+
     pub fn field(&self) -> &str {
         self.part.split_once('/').map_or(&self.part, |(field, _)| field)
     }
@@ -149,18 +161,25 @@ impl Version {
     }
 }
 
-/// The change of one setting.
-struct PartChange {
-    part: String,
-    /// The same change as a change set has it. A member of a set is in `before` or in `after`.
-    change: FieldChange,
+/// Only DNS servers are tried in their order.
+fn is_same_value(field: &str, a: &[String], b: &[String]) -> bool {
+    a == b || field != "servers" && BTreeSet::from_iter(a) == BTreeSet::from_iter(b)
 }
 
-fn split_into_parts(fields: impl IntoIterator<Item = FieldChange>) -> Vec<PartChange> {
+/// The change of one setting.
+pub struct PartChange {
+    part: String,
+    /// The same change as a change set has it. A member of a set is in `before` or in `after`.
+    pub change: FieldChange,
+}
+
+/// Omits the lists that only change their order.
+pub fn split_into_parts(fields: impl IntoIterator<Item = FieldChange>) -> Vec<PartChange> {
     let mut parts = Vec::new();
     for change in fields {
         if !change.is_set {
-            parts.push(PartChange { part: change.field.clone(), change });
+            let differs = !is_same_value(&change.field, &change.before, &change.after);
+            parts.extend(differs.then(|| PartChange { part: change.field.clone(), change }));
             continue;
         }
         let FieldChange { field, before, after, is_set } = change;
@@ -179,6 +198,20 @@ pub struct Overwrite {
     /// One field or member of the plan's item; `None` for the creation or deletion of the whole resource.
     pub change: Option<FieldChange>,
     pub edits: Vec<DriftEntry>,
+}
+
+/// A deletion does not undo the clearing of a field, and a node's addresses change with the range of its CVLAN. The
+/// fields of a rule have an effect only together.
+fn is_lost_by_deletion(edit: &DriftEntry, fields: &Fields) -> bool {
+    match (edit.slot.kind, edit.field()) {
+        (_, EXISTENCE) => true,
+        (ResourceKind::Node, "ipv4" | "ipv6") => false,
+        (kind, field) if kind.is_rule() && field != "description" => true,
+        (kind, field) if kind.field(field).is_set => {
+            edit.entry.values.iter().all(|it| it == UNKNOWN)
+        }
+        (_, field) => !fields.list(field).is_empty(),
+    }
 }
 
 /// The parts of an item that overwrite edits.
@@ -200,7 +233,8 @@ pub fn overwrites(lookup: Lookup<'_>, item: &ResourceChange) -> Vec<Overwrite> {
         return Vec::new();
     }
     if is_creation || item.action == Action::Delete.as_str() {
-        let edits = slot.entries(ledger).iter().filter_map(DriftEntry::of).collect();
+        let mut edits = Vec::from_iter(slot.entries(ledger).iter().filter_map(DriftEntry::of));
+        edits.retain(|it| is_creation || is_lost_by_deletion(it, &fields));
         return Vec::from_iter(overwrite(None, edits));
     }
     let parts = split_into_parts(item.fields.iter().cloned()).into_iter();

@@ -10,7 +10,7 @@ use crate::state::ledger::{Entry, EntryKind, Setting};
 use std::sync::Arc;
 
 /// Stands for the replaced value. None of these settings can have it.
-const UNKNOWN: &str = "?";
+pub(super) const UNKNOWN: &str = "?";
 
 /// It does nothing after its first effect, and waits until the ledger is complete.
 pub fn adopt_older_edits(state: &mut State, id: TenantId) {

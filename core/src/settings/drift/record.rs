@@ -1,10 +1,10 @@
 //! Maintains the stacks of edits. It compares the resource that an event names, before and after that event.
 
 use super::{DriftEntry, EXISTENCE, NAME, PartChange, Slot, Version};
-use super::{adopt_older_edits, split_into_parts};
+use super::{adopt_older_edits, is_same_value, split_into_parts};
 use crate::event::{LEVEL_12, tenant_of};
 use crate::fold::{self, time_ms};
-use crate::id::{CommandId, Seq};
+use crate::id::{CommandId, GroupId, NodeId, Seq, UserId};
 use crate::nouns::node::subject_of;
 use crate::policy::rule::Policy;
 use crate::settings::fields::{Fields, ResourceKind};
@@ -55,6 +55,7 @@ enum Target<'e> {
     /// The event only frames other events.
     Nothing,
     Policy,
+    Group(&'e v1::GroupUpdated),
     /// The resource has one of these kinds.
     Resource(&'static [ResourceKind], &'e str),
 }
@@ -81,7 +82,7 @@ impl<'e> Target<'e> {
             },
             Body::Group(e) => match e.kind.as_ref()? {
                 group_event::Kind::Created(e) => (&[Group], &e.group_id),
-                group_event::Kind::Updated(e) => (&[Group], &e.group_id),
+                group_event::Kind::Updated(e) => return Some(Self::Group(e)),
                 group_event::Kind::Deleted(e) => (&[Group], &e.group_id),
             },
             Body::Route(e) => match e.kind.as_ref()? {
@@ -128,6 +129,7 @@ impl<'e> Target<'e> {
         match self {
             Self::Nothing => Reading::Resource(None),
             Self::Policy => Reading::Policy(lookup.tenant.policy()),
+            Self::Group(event) => Reading::Resource(read_group(lookup, event)),
             Self::Resource(kinds, id) => {
                 Reading::Resource(kinds.iter().find_map(|kind| Version::read(lookup, *kind, id)))
             }
@@ -135,9 +137,30 @@ impl<'e> Target<'e> {
     }
 }
 
-/// Returns true if a machine or a vrouter has caused the event. Such an event is no edit.
+/// Reads only the members that the event names. A directory sends an event for each of thousands of users.
+fn read_group(lookup: Lookup<'_>, event: &v1::GroupUpdated) -> Option<Version> {
+    let group = lookup.tenant.groups.get(&GroupId::of(&event.group_id))?;
+    let nodes = event.added_node_ids.iter().chain(&event.removed_node_ids);
+    let users = event.added_user_ids.iter().chain(&event.removed_user_ids);
+    let fields = Fields::default()
+        .with(NAME, &group.name)
+        .with("description", &group.description)
+        .with_list("nodes", nodes.filter(|id| group.nodes.contains(&NodeId::of(id))))
+        .with_list("users", users.filter(|id| group.users.contains(&UserId::of(id))))
+        .with_list("source", group.source.as_ref().map(|it| it.provider));
+    Version::new(ResourceKind::Group, &event.group_id, fields)
+}
+
+/// Returns true if a machine or a vrouter has caused the event, or `autoApprovers` did. Such an event is no edit.
 fn is_report(event: &Event) -> bool {
-    event.actor.as_ref().is_some_and(|it| ["node", "token", "vrouter"].contains(&&*it.kind))
+    let is_approval = matches!(
+        &event.body,
+        Some(Body::Route(v1::RouteEvent { kind: Some(route_event::Kind::Updated(e)) })) if e.approved()
+    );
+    event.actor.as_ref().is_some_and(|actor| match actor.kind.as_str() {
+        "node" | "token" | "vrouter" => true,
+        kind => kind == "system" && is_approval,
+    })
 }
 
 /// Returns false for users, machines and users' devices. A file neither creates nor deletes them.
@@ -172,11 +195,20 @@ impl Recorder<'_> {
         let is_checked = applied.acknowledged.as_ref().is_some_and(|it| it.checked_drift());
         record.is_files = is_checked || !record.has_pipeline;
         record.has_pipeline |= is_checked;
-        let references = applied.acknowledged.iter().flat_map(|it| &it.items);
-        for key in references.filter_map(EntryKey::from_reference) {
-            if key.kind == EntryKind::Drifted {
-                self.ledger.remove(&key);
-            }
+        applied.acknowledged.iter().flat_map(|it| &it.items).for_each(|it| self.acknowledge(it));
+    }
+
+    /// A reference without an event names a value of a creation that the files do not manage. It becomes an edit of its own.
+    fn acknowledge(&mut self, reference: &v1::LedgerReference) {
+        let key = EntryKey::from_reference(reference).filter(|it| it.kind == EntryKind::Drifted);
+        let Some(key) = key else { return };
+        if reference.seq > 0 {
+            return self.ledger.remove(&key);
+        }
+        let resource = key.subject.split_inclusive('#').next().unwrap_or_default();
+        let creation = self.ledger.get(&EntryKind::Drifted.key(resource, &key.detail));
+        if let Some(creation) = creation.filter(|_| self.ledger.get(&key).is_none()) {
+            self.ledger.insert(Entry { key, ..Entry::clone(creation) });
         }
     }
 
@@ -237,7 +269,8 @@ impl Recorder<'_> {
 
     /// The edits follow the resource. The name that the files know keeps an entry, because they would create it again.
     fn rename(&mut self, old: &Version, slot: &Slot) {
-        let is_known = old.slot.stack(self.ledger, NAME).is_empty();
+        let is_known =
+            !old.slot.was_empty(self.ledger) && old.slot.stack(self.ledger, NAME).is_empty();
         for edit in old.slot.entries(self.ledger).iter().filter_map(DriftEntry::of) {
             if edit.part != EXISTENCE || edit.entry.values.is_empty() {
                 self.ledger.remove(&edit.entry.key);
@@ -269,10 +302,11 @@ impl Recorder<'_> {
         fields.retain(|it| !UNWRITTEN.contains(&&*it.field));
         fields.retain(|it| !has_source || it.field != "users");
         for PartChange { part, change } in split_into_parts(fields) {
-            let field = slot.kind.field(&change.field);
             if !self.is_edit() {
                 self.remove(slot.stack(self.ledger, &part));
-            } else if !self.pop(slot, &part, |value| field.is_same(value, &change.after)) {
+            } else if !self
+                .pop(slot, &part, |value| is_same_value(&change.field, value, &change.after))
+            {
                 self.push(slot, &part, change.before);
             }
         }

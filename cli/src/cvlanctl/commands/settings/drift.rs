@@ -9,11 +9,8 @@ use cvlan_core::name::plural;
 use cvlan_proto::v1;
 use serde_json::json;
 
-/// Maximum number of events in the hint.
-const HINTED_MAX: usize = 20;
-
 /// Prints the drift of a failure, if it has any, and returns the failure with a hint.
-pub fn report(global: &Global, mut failure: Failure) -> Failure {
+pub fn report(global: &Global, request: &v1::ApplyRequest, mut failure: Failure) -> Failure {
     let Some(drift) = failure.drift.take() else { return failure };
     let printed = match global.output {
         Format::Json | Format::Yaml => document(global.output, &json!({"drift": drift})),
@@ -25,9 +22,9 @@ pub fn report(global: &Global, mut failure: Failure) -> Failure {
     {
         return error;
     }
-    let events = drift.edits.iter().take(HINTED_MAX).map(|it| it.event.to_string());
-    let more = (drift.edits.len() > HINTED_MAX).then(|| "…".to_owned());
-    let events = Vec::from_iter(events.chain(more)).join(" ");
+    let events = drift.edits.iter().map(|it| it.event.to_string());
+    let named = request.overwrite.clone().into_iter().flat_map(Vec::<String>::from);
+    let events = Vec::from_iter(named.chain(events)).join(" ");
     failure.hint(format!(
         "change the files as shown, or plan with `--overwrite {events}` to discard the edits"
     ))
@@ -36,7 +33,7 @@ pub fn report(global: &Global, mut failure: Failure) -> Failure {
 fn report_lines(drift: &v1::Drift) -> Result<Vec<String>, Failure> {
     let mut lines = Vec::new();
     for edit in &drift.edits {
-        lines.push(sanitize(&format!("{}; the files would undo it:", origin(edit))));
+        lines.push(sanitize(&format!("{}; the files would undo it like this:", origin(edit))));
         lines.extend(edit.changes.iter().flat_map(diff_lines));
         lines.extend(
             (edit.omitted > 0)

@@ -55,7 +55,7 @@ struct Input {
     /// last agreed with the tenant
     #[arg(long, conflicts_with = "keep_restrictions")]
     fail_on_drift: bool,
-    /// Discard the edits of these events, which --fail-on-drift has listed
+    /// Discard the edits of these events, which --fail-on-drift has listed. Put this option after the files
     #[arg(long, value_name = "EVENT", num_args = 1.., value_delimiter = ',', requires = "fail_on_drift")]
     overwrite: Vec<u64>,
     /// Fail if more than N pairs of machines lose access
@@ -186,7 +186,7 @@ impl Submission {
         } else {
             self.client.call_json(route(), body).await
         };
-        let explain = |failure| drift::report(global, self.sources.locate(failure));
+        let explain = |failure| drift::report(global, &self.request, self.sources.locate(failure));
         let plan = response.map_err(explain)?.message;
         self.request.planned_at.clone_from(&plan.planned_at);
         Ok(plan)

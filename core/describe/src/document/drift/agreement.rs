@@ -2,13 +2,14 @@
 //!
 //! A document agrees only about the settings that it manages, so one repository never ends the drift of another.
 
+use super::reused_names::{former_slot, occupant};
 use crate::document::entries::{Entries, EntryId, entries_of, route_key};
 use crate::document::export::{cvlan_name, node_name_by_id};
 use crate::document::path::Section;
 use crate::document::planner::Planner;
-use crate::document::renamed::current_name;
+use crate::document::renamed::{current_name, key_by_id};
 use cvlan_core::dns::DnsName;
-use cvlan_core::id::{CvlanId, NodeId, UserId};
+use cvlan_core::id::{CvlanId, GroupId, NodeId, UserId};
 use cvlan_core::rules::LEVEL_12;
 use cvlan_core::settings::drift::{DriftEntry, EXISTENCE, NAME, Slot, overwrites};
 use cvlan_core::settings::{Lookup, Plan, ResourceKind};
@@ -51,8 +52,11 @@ pub(in crate::document) fn acknowledge(
     let scope = Scope::new(planner, request, settings);
     let agreed =
         DriftEntry::all(ledger).filter(|it| !kept.contains(&it.entry.key) && scope.manages(it));
-    let agreed = agreed.take(AGREED_MAX).map(|it| it.entry.key.to_reference(it.entry.seq));
-    let agreed = Vec::from_iter(agreed);
+    let agreed = agreed.flat_map(|edit| {
+        let unmanaged = scope.unmanaged_values(&edit).into_iter().map(|part| edit.split_off(&part));
+        Vec::from_iter(unmanaged.chain([edit.entry.key.to_reference(edit.entry.seq)]))
+    });
+    let agreed = Vec::from_iter(agreed.take(AGREED_MAX));
     if agreed.is_empty()
         && plan.items.is_empty()
         && plan.basis.acknowledged.is_none()
@@ -104,6 +108,14 @@ impl<'p> Scope<'p> {
 
     fn manages(&self, edit: &DriftEntry) -> bool {
         let kind = edit.slot.kind;
+        // The document has the new holder of a name that the edit has released.
+        let reused = former_slot(edit).filter(|it| occupant(&self.planner.original, it).is_some());
+        if reused.and_then(|it| self.key_of(&it)).is_some_and(|key| {
+            self.listed.contains_key(&(kind, key.clone()))
+                && !self.planner.absent_machines.contains(&key)
+        }) {
+            return true;
+        }
         let Some(key) = self.key_of(&edit.slot) else {
             // Its CVLAN, router or user is gone, so no file can list it.
             return true;
@@ -122,6 +134,33 @@ impl<'p> Scope<'p> {
                 .contains(&Setting::new(kind.as_str(), &id.1).field("disabled")),
             field => is_stated(field) || kind.is_policy() && field != "description",
         }
+    }
+
+    /// The tags, members and description of a created node or group that its entry omits.
+    fn unmanaged_values(&self, edit: &DriftEntry) -> Vec<String> {
+        let tenant = &self.planner.original;
+        let entry = self.key_of(&edit.slot).and_then(|key| self.listed.get(&(edit.slot.kind, key)));
+        let id = occupant(tenant, &edit.slot).filter(|_| edit.is_creation());
+        let Some((entry, id)) = entry.zip(id) else { return Vec::new() };
+
+        let mut parts = Vec::new();
+        if let Some(node) = tenant.nodes.get(&NodeId(id)) {
+            parts.extend(node.tags.iter().map(|tag| format!("tags/{tag}")));
+            parts
+                .extend((!node.details.description().is_empty()).then(|| "description".to_owned()));
+        } else if let Some(group) = tenant.groups.get(&GroupId(id)) {
+            parts.extend(group.nodes.iter().map(|id| format!("nodes/{id}")));
+            parts.extend(
+                group
+                    .users
+                    .iter()
+                    .filter(|_| group.source.is_none())
+                    .map(|id| format!("users/{id}")),
+            );
+            parts.extend((!group.description.is_empty()).then(|| "description".to_owned()));
+        }
+        parts.retain(|part| part.split('/').next().and_then(|field| entry.get(field)).is_none());
+        parts
     }
 
     /// A document agrees that a resource is absent if it would delete it, or lists it under its new name.
@@ -145,8 +184,14 @@ impl<'p> Scope<'p> {
     }
 
     /// The slot's key in an export of the planned tenant.
-    fn key_of(&self, Slot { kind, identity }: &Slot) -> Option<String> {
+    fn key_of(&self, slot @ Slot { kind, identity }: &Slot) -> Option<String> {
         let tenant = self.planner.tenant();
+        // The document may rename the resource.
+        let planned = occupant(&self.planner.original, slot)
+            .and_then(|id| key_by_id(tenant, *kind, &id.to_string()));
+        if planned.is_some() {
+            return planned;
+        }
         let cvlan = |id: &str| tenant.cvlans.get(&CvlanId::of(id)).map(|it| &it.record);
         let (parent, name) = identity.split_once('/').unwrap_or((identity, ""));
         Some(match kind {

@@ -4,30 +4,33 @@
 //! are the ones to change. They keep the document's own changes, unless those depend on overwriting an edit.
 
 use super::agreement::Scope;
-use crate::document::entries::{Entries, document_of, entries_of};
-use crate::document::export::export;
+use crate::document::entries::{Entries, EntryId, document_of, entries_of};
+use crate::document::export::{export, node_name, owner_name};
 use crate::document::path::invalid;
 use crate::document::planner::Planner;
 use cvlan_core::Meta;
+use cvlan_core::id::NodeId;
 use cvlan_core::machine::Context;
 use cvlan_core::rejection::Rejection;
 use cvlan_core::settings::{Lookup, OnConflict, ResourceKind, Scratch, execute};
 use cvlan_core::state::State;
 use cvlan_proto::v1::{self, ResourceChange};
-use serde_json::Value;
+use serde_json::{Value, json};
 use std::collections::BTreeSet;
+use uuid::Uuid;
 
 pub(super) struct Patch {
     pub put: v1::Settings,
     pub remove: v1::Settings,
 }
 
-/// `rest` is the plan without the parts that overwrite edits.
+/// `rest` is the plan without the parts that overwrite edits. `needed` has the ids that those edits refer to.
 pub(super) fn patch(
     planner: &Planner,
     request: &v1::ApplyRequest,
     (state, context): (&State, &Context),
     rest: &[ResourceChange],
+    needed: &BTreeSet<Uuid>,
 ) -> Result<Patch, Rejection> {
     let exported = |state: &State| {
         let lookup = Lookup::new(state, planner.tenant_id);
@@ -41,37 +44,92 @@ pub(super) fn patch(
     let Scope { listed, complete, .. } = Scope::new(planner, request, &settings);
 
     // A file may spell a test differently.
-    let is_listed =
-        |id: &(ResourceKind, String)| listed.contains_key(id) || id.0 == ResourceKind::Test;
+    let is_listed = |id: &(ResourceKind, String)| {
+        listed.contains_key(id) || id.0 == ResourceKind::Test && complete.contains(&id.0)
+    };
     let removed = wanted.iter().filter(|(id, _)| is_listed(id) && !merged.contains_key(id));
-    let remove = Entries::from_iter(removed.map(|(id, entry)| (id.clone(), entry.clone())));
+    let mut remove = Entries::from_iter(removed.map(|(id, entry)| (id.clone(), entry.clone())));
+    // No export has the machines that are awaited in a removed CVLAN.
+    let orphans = planner.absent_machines.iter().filter(|name| {
+        let cvlan = name.split('/').next().unwrap_or_default();
+        remove.contains_key(&(ResourceKind::Cvlan, cvlan.to_owned()))
+    });
+    let orphans =
+        orphans.filter_map(|name| listed.get_key_value(&(ResourceKind::Node, name.clone())));
+    remove.extend(Vec::from_iter(orphans.map(|(id, entry)| (id.clone(), entry.clone()))));
     // A renamed resource, or a route through one, has a new key.
     let renamed = BTreeSet::from_iter(remove.keys().map(|(kind, _)| kind));
+    let awaited = awaited_references(planner);
     let put = merged.iter().filter_map(|(id, new)| {
         let entry = match wanted.get(id) {
             Some(old) if old == new => return None,
-            Some(old) => with_changes(listed.get(id)?, old, new),
+            Some(old) => with_changes(listed.get(id)?, [old, new], &awaited),
             None if complete.contains(&id.0) || renamed.contains(&id.0) => new.clone(),
             None => return None,
         };
         Some((id.clone(), entry))
     });
-    let put = Entries::from_iter(put);
+    let mut put = Entries::from_iter(put);
+    // A new section `nodes` would make --prune delete every device.
+    if !settings.nodes.is_empty() || complete.contains(&ResourceKind::Node) {
+        put.extend(
+            owner_entries(planner, needed)
+                .filter(|(id, _)| !listed.contains_key(id) && !put.contains_key(id))
+                .collect::<Vec<_>>(),
+        );
+    }
 
     let document = |entries| document_of(entries).map_err(|error| invalid(error.to_string()));
     Ok(Patch { put: document(put)?, remove: document(remove)? })
 }
 
-/// The document's own entry, with the fields in which `new` differs from `old`.
-fn with_changes(entry: &Value, old: &Value, new: &Value) -> Value {
+/// A document refers to a user's node only if it lists that node with its owner.
+fn owner_entries(
+    planner: &Planner,
+    needed: &BTreeSet<Uuid>,
+) -> impl Iterator<Item = (EntryId, Value)> {
+    let nodes = needed.iter().filter_map(|id| planner.original.nodes.get(&NodeId(*id)));
+    nodes.filter(|it| !it.is_ephemeral()).filter_map(|node| {
+        let owner = owner_name(&planner.scratch.state, node)?;
+        Some(((ResourceKind::Node, node_name(&planner.original, node)), json!({"owner": owner})))
+    })
+}
+
+/// Each spelling of the machines and users that the document lists and the plan skips.
+fn awaited_references(planner: &Planner) -> BTreeSet<String> {
+    let machines = planner.absent_machines.iter().filter_map(|it| it.split_once('/'));
+    let machines = machines.flat_map(|(cvlan, name)| {
+        [
+            name.to_owned(),
+            format!("{cvlan}/{name}"),
+            format!("node:{name}"),
+            format!("node:{name}.{cvlan}"),
+        ]
+    });
+    let users = planner.absent_users.iter().flat_map(|name| [name.clone(), format!("user:{name}")]);
+    machines.chain(users).collect()
+}
+
+/// The document's own entry, with the fields in which `new` differs from `old`. Its lists keep their awaited members.
+fn with_changes(entry: &Value, [old, new]: [&Value; 2], awaited: &BTreeSet<String>) -> Value {
     let mut fields = entry.as_object().cloned().unwrap_or_default();
     let names = [old, new].into_iter().filter_map(Value::as_object).flat_map(|it| it.keys());
     // An omitted `disabled` would enable a rule that these changes turn into a deny rule.
     for name in names.filter(|name| old.get(name) != new.get(name) || *name == "disabled") {
-        match new.get(name) {
-            Some(value) => fields.insert(name.clone(), value.clone()),
-            None => fields.remove(name),
+        let Some(mut value) = new.get(name).cloned() else {
+            fields.remove(name);
+            continue;
         };
+        let is_skipped = |item: &&Value| {
+            item.as_str().is_some_and(|it| awaited.contains(it))
+                && !old.get(name).and_then(Value::as_array).is_some_and(|it| it.contains(item))
+        };
+        if let Some((list, own)) =
+            value.as_array_mut().zip(entry.get(name).and_then(Value::as_array))
+        {
+            list.extend(own.iter().filter(is_skipped).cloned());
+        }
+        fields.insert(name.clone(), value);
     }
     fields.into()
 }

@@ -5,6 +5,7 @@ mod agreement;
 mod lines;
 #[cfg(test)]
 mod property_tests;
+mod reused_names;
 #[cfg(test)]
 mod tests;
 
@@ -13,8 +14,7 @@ pub(super) use agreement::acknowledge;
 use crate::document::PlanError;
 use crate::document::path::invalid;
 use crate::document::planner::Planner;
-use crate::document::renamed::node_ids;
-use cvlan_core::id::NodeId;
+use crate::document::renamed::ids_in;
 use cvlan_core::machine::Context;
 use cvlan_core::name::plural;
 use cvlan_core::rejection::{Rejection, level_needed};
@@ -24,7 +24,9 @@ use cvlan_core::settings::{Action, Lookup, Plan, SettingNames};
 use cvlan_core::state::State;
 use cvlan_core::state::ledger::Entry;
 use cvlan_proto::v1::{self, FieldChange, ResourceChange};
+use reused_names::ReusedNames;
 use std::collections::{BTreeMap, BTreeSet};
+use uuid::Uuid;
 
 /// Maximum number of edits in a report.
 const EDITS_MAX: usize = 1_000;
@@ -77,8 +79,10 @@ pub(super) fn check(
     // The plan undoes a revocation only if the caller has asked for that.
     let undone = BTreeSet::from_iter(&plan.basis.undone);
     let is_named = |it: &DriftEntry| named.contains(&it.event) || undone.contains(&it.entry.seq.0);
+    let reused = ReusedNames::of(lookup.tenant, &plan.items);
     let conflicts = Vec::from_iter(plan.items.iter().map(|item| {
         let mut overwrites = overwrites(lookup, item);
+        overwrites.extend(reused.overwrites(item));
         overwrites.iter_mut().for_each(|it| it.edits.retain(|edit| !is_named(edit)));
         overwrites.retain(|it| !it.edits.is_empty());
         Conflict { item, overwrites }
@@ -94,35 +98,50 @@ pub(super) fn check(
         shows_users: planner.shows_users,
     };
     let mut drift = list_edits(&conflicts, &names);
-    let rest = harmless_part(&conflicts);
-    let patch = lines::patch(planner, request, (state, context), &rest)?;
+    let needed = needed_ids(&conflicts);
+    let rest = harmless_part(&conflicts, &needed);
+    let patch = lines::patch(planner, request, (state, context), &rest, &needed)?;
     drift.put = Some(patch.put);
     drift.remove = Some(patch.remove);
     Err(PlanError { rejection: rejection(&drift), drift: Some(Box::new(drift)) })
 }
 
-/// The plan without its parts that overwrite edits. It keeps each node that one of those edits refers to, and refers
-/// to no node that stays deleted.
-fn harmless_part(conflicts: &[Conflict<'_>]) -> Vec<ResourceChange> {
+/// The resources that the overwritten values refer to.
+fn needed_ids(conflicts: &[Conflict<'_>]) -> BTreeSet<Uuid> {
     let withheld = conflicts.iter().flat_map(|conflict| {
         conflict.overwrites.iter().flat_map(|it| match &it.change {
             Some(change) => std::slice::from_ref(change),
             None => &conflict.item.fields,
         })
     });
-    let needed = BTreeSet::from_iter(withheld.flat_map(|it| node_ids(&it.before)));
+    withheld.flat_map(|it| ids_in(&it.before)).collect()
+}
+
+/// The plan without its parts that overwrite edits, and without the changes that depend on those.
+fn harmless_part(conflicts: &[Conflict<'_>], needed: &BTreeSet<Uuid>) -> Vec<ResourceChange> {
     let is_needed = |it: &ResourceChange| {
-        it.action == Action::Delete.as_str() && needed.contains(&NodeId::of(&it.id))
+        it.action == Action::Delete.as_str() && it.id.parse().is_ok_and(|id| needed.contains(&id))
     };
     let absent = conflicts
         .iter()
         .filter(|it| it.item.action == Action::Create.as_str() && !it.overwrites.is_empty());
-    let absent = BTreeSet::<NodeId>::from_iter(absent.filter_map(|it| it.item.id.parse().ok()));
+    let absent = BTreeSet::<Uuid>::from_iter(absent.filter_map(|it| it.item.id.parse().ok()));
     let is_dangling = |item: &ResourceChange| {
-        item.fields.iter().any(|it| !it.is_set && !node_ids(&it.after).is_disjoint(&absent))
+        item.fields.iter().any(|it| !it.is_set && !ids_in(&it.after).is_disjoint(&absent))
     };
+    // A commit that drops an edited rule may have renamed or split it, and its new rules would undo the edit.
+    let replaced = conflicts.iter().filter(|it| {
+        let mut edits = it.overwrites.iter().flat_map(|it| &it.edits).peekable();
+        it.item.action == Action::Delete.as_str()
+            && edits.peek().is_some_and(|it| it.slot.kind.is_rule())
+            && !edits.any(DriftEntry::is_creation)
+    });
+    let replaced = BTreeSet::from_iter(replaced.map(|it| &it.item.kind));
+    let is_successor =
+        |it: &ResourceChange| it.action == Action::Create.as_str() && replaced.contains(&it.kind);
+
     let rest = conflicts.iter().filter_map(Conflict::rest);
-    rest.filter(|it| !is_needed(it) && !is_dangling(it)).collect()
+    rest.filter(|it| !is_needed(it) && !is_dangling(it) && !is_successor(it)).collect()
 }
 
 impl Conflict<'_> {
@@ -150,18 +169,22 @@ impl Conflict<'_> {
     /// The parts of the item that overwrite the command with this first event.
     fn against(&self, event: u64) -> ResourceChange {
         let own = self.overwrites.iter().filter(|it| it.edits.iter().any(|it| it.event == event));
-        let mut fields = Vec::<FieldChange>::new();
+        let mut values = BTreeMap::<&String, BTreeSet<&String>>::new();
         for overwrite in own {
-            let Some(change) = overwrite.change.clone() else { return self.item.clone() };
-            match fields.last_mut().filter(|it| it.field == change.field) {
-                Some(set) => {
-                    set.before.extend(change.before);
-                    set.after.extend(change.after);
-                }
-                None => fields.push(change),
-            }
+            let Some(change) = &overwrite.change else { return self.item.clone() };
+            values
+                .entry(&change.field)
+                .or_default()
+                .extend(change.before.iter().chain(&change.after));
         }
-        ResourceChange { fields, ..self.item.clone() }
+        let mut item = self.item.clone();
+        item.fields.retain_mut(|it| {
+            let Some(values) = values.get(&it.field) else { return false };
+            it.before.retain(|value| values.contains(value));
+            it.after.retain(|value| values.contains(value));
+            true
+        });
+        item
     }
 }
 

@@ -10,9 +10,9 @@ use cvlan_core::policy::PolicyCommand;
 use cvlan_core::rng::Rng;
 use cvlan_core::rules::{LEVEL_9, LEVEL_11, timestamp};
 use cvlan_core::testing::dns::rename_cvlan;
-use cvlan_core::testing::fleet::{delete, route_via, update};
+use cvlan_core::testing::fleet::{GROUP, delete, group_of, route_via, update};
 use cvlan_core::testing::policy::{rule, set_disabled, update_command};
-use cvlan_core::testing::{World, given_at, machine, node_create, own, tenant};
+use cvlan_core::testing::{World, given_at, machine, node, node_create, own, tenant};
 use cvlan_core::{Command, Meta, Rules};
 use cvlan_proto::v1;
 use serde_json::{Value, from_value, json};
@@ -130,6 +130,91 @@ fn edits_that_cancel_each_other_are_no_drift() {
 }
 
 #[test]
+fn the_order_of_a_list_is_no_drift() {
+    let mut w = with_rules();
+    set_rule(&mut w, "ssh allow tcp/22,tcp/80 from any to tag:web");
+    assert_eq!(drift(&mut w, &rules(&["ssh allow tcp/80,tcp/22 from any to tag:web"])), NONE);
+}
+
+#[test]
+fn a_rule_does_not_follow_a_name_to_another_node() {
+    let mut w = office();
+    let files = rules(&["print allow tcp/631 from any to node:printer"]);
+    w.run(&files).unwrap();
+    let event = by_hand(&mut w, update(2, json!({"name": "old"})));
+    w.ok(node_create(1, 1, 9, "printer"));
+    assert_eq!(drift(&mut w, &files), [event]);
+    assert_eq!(drift(&mut w, &overwriting(&[event], &files)), NONE);
+    assert_eq!(drift(&mut w, &rules(&[])), NONE);
+}
+
+/// The lines for a run that has to fail.
+fn lines(w: &mut World, request: &v1::ApplyRequest) -> [Value; 2] {
+    let drift = w.run(request).unwrap_err().drift.unwrap();
+    [json!(drift.put), json!(drift.remove)]
+}
+
+#[test]
+fn the_lines_leave_out_the_successors_of_an_edited_rule() {
+    let mut w = with_rules();
+    w.ok(set_disabled(&w, "ssh", true));
+    let [put, remove] = lines(&mut w, &rules(&["shell allow tcp/22 from any to tag:web", CLOSED]));
+    assert_eq!(put["policy"]["rules"][0]["disabled"], true);
+    assert_eq!(remove["policy"]["rules"][0]["name"], "shell");
+}
+
+#[test]
+fn the_lines_keep_awaited_machines_and_list_the_owners_that_they_need() {
+    let mut w = office();
+    let files =
+        repository(json!({"nodes": {"net/db": {}}, "groups": {"g": {"nodes": ["net/db"]}}}));
+    w.run(&files).unwrap();
+    w.run(&request(json!({"groups": {"g": {"nodes": ["net/web"]}}}), &[])).unwrap();
+    w.ok(update(1, json!({"owner": "ann"})));
+    let [put, _] = lines(&mut w, &files);
+    assert_eq!(put["groups"]["g"]["nodes"], json!(["net/web", "net/db"]));
+    assert_eq!(put["nodes"]["net/web"]["owner"], "ann");
+}
+
+#[test]
+fn agreeing_that_a_resource_exists_agrees_to_no_other_value() {
+    let mut w = office();
+    let event = by_hand(&mut w, group_of(&[1]));
+    assert_eq!(drift(&mut w, &repository(json!({"groups": {"jobs": {}}}))), NONE);
+    w.restart();
+    let renamed = json!({"groups": {"work": {"was": "jobs"}}});
+    w.run(&v1::ApplyRequest { prune: vec!["groups".to_owned()], ..repository(renamed) }).unwrap();
+    assert_eq!(drift(&mut w, &repository(json!({"groups": {"work": {"nodes": []}}}))), [event]);
+}
+
+#[test]
+fn a_deletion_undoes_neither_a_cleared_field_nor_a_new_range() {
+    let mut w = office();
+    w.ok(update(3, json!({"description": "old"})));
+    w.run(&checked(&w.exported())).unwrap();
+    w.ok(update(3, json!({"description": ""})));
+    w.ok(own::set_cvlan(json!({"ipv4Cidr": "10.7.0.0/24", "renumber": true})));
+    let mut files = w.exported();
+    files.nodes.remove("net/tv");
+    assert_eq!(drift(&mut w, &checked(&files)), NONE);
+}
+
+#[test]
+fn a_users_machine_is_taken_for_a_skipped_one_only_after_its_rename() {
+    for level in [LEVEL_11, Rules::LEVEL] {
+        let (mut w, _) = routed(add_office(given_at(level)));
+        w.ok(update(1, json!({"owner": "ann"})));
+        w.ok(update(1, json!({"name": "laptop"})));
+        let code = |name: &str| {
+            let settings =
+                json!({"nodes": {name: {"owner": "ann"}}, "groups": {"ops": {"nodes": [name]}}});
+            w.plan(tenant(1), &request(settings, &[]), true).err().map(|it| it.code)
+        };
+        assert_eq!([code("net/web"), code("net/new")], [Some("change_conflict"), None], "{level}");
+    }
+}
+
+#[test]
 fn an_expiry_is_no_drift() {
     let mut w = office();
     let until =
@@ -222,16 +307,23 @@ fn routed(mut w: World) -> (World, v1::Settings) {
 
 #[test]
 fn the_printed_lines_keep_each_kind_of_edit() {
-    let rename_group = |w: &World| {
+    fn rename_group(w: &World) -> Vec<Command> {
         let id = w.first_tenant().group_find("ops").unwrap().id;
         let request = from_value(json!({"name": "sre"})).unwrap();
         vec![Command::Group(GroupCommand::Update { tenant: tenant(1), id, request })]
-    };
-    let edits: [fn(&World) -> Vec<Command>; 8] = [
+    }
+    let edits: [fn(&World) -> Vec<Command>; 11] = [
         |_| vec![update(1, json!({"name": "storage"}))],
         |_| vec![update(2, json!({"name": "plotter"}))],
         |_| vec![rename_cvlan("lan")],
         rename_group,
+        |w| {
+            let request = from_value(json!({"name": "ops", "nodes": [node(3).text()]})).unwrap();
+            let create = GroupCommand::Create { tenant: tenant(1), id: GROUP, request };
+            [rename_group(w), vec![Command::Group(create)]].concat()
+        },
+        |_| [(1, "old"), (3, "web")].map(|(n, name)| update(n, json!({"name": name}))).into(),
+        |_| [(2, "old"), (3, "printer")].map(|(n, name)| update(n, json!({"name": name}))).into(),
         |_| vec![delete(2)],
         |_| vec![delete(3), node_create(1, 1, 9, "tv")],
         |_| vec![own::set_cvlan(json!({"ipv4Cidr": "10.0.0.0/22"}))],
