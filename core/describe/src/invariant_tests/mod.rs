@@ -264,7 +264,11 @@ fn only_administrators_widen_ssh_access_at_scale() {
 #[test]
 fn a_help_desk_stays_within_its_role_at_scale() {
     let mut outcomes = std::collections::BTreeSet::new();
+    let seeds_min = if std::env::var_os("CVLAN_SOAK").is_some() { seeds() / 2 } else { 2 };
     check_seeds(seeds() / 2, |seed| {
+        if seed >= seeds_min && helpdesk::OUTCOMES.iter().all(|it| outcomes.contains(*it)) {
+            return Ok(());
+        }
         let mut run = Run::new(seed, |_| apps::Model::default());
         let mut desk = helpdesk::Model::new(&mut run.history);
         for _ in 0..STEPS / 3 {
