@@ -64,7 +64,7 @@ impl Consequences {
         disable: bool,
     ) -> Result<Self, Failure> {
         let nodes = nodes.iter().map(|node| node.id.clone()).collect();
-        let request = NodeConsequencesRequest { nodes, disable };
+        let request = NodeConsequencesRequest { nodes, disable, change_identity: None };
         if_supported(client.call(NodeConsequenceList { t }, &request).await).map(Self::or_warn)
     }
 

@@ -261,7 +261,7 @@ pub const FAULT_KINDS: &[FaultKind] = &[
         severity: Severity::Warning,
         listed: Listed::Always,
         title: "Lock differs",
-        meaning: "A peer's key or address differs from its entry in this machine's lock file, so the machine blocks that peer.",
+        meaning: "The lock file lacks a key or an address of a listed peer, or of this machine. The machine refuses that traffic.",
         remedy: "If that change was intended, correct `/etc/cvlan-lock/lock`.",
     },
     FaultKind {

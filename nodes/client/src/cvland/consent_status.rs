@@ -59,6 +59,7 @@ impl<T: Tunnel> Daemon<T> {
             refused: ids(refused),
             admitted_count: admitted.len() as u32,
             refused_count: refused.len() as u32,
+            limits: None,
         }
     }
 

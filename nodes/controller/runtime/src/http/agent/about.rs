@@ -21,6 +21,7 @@ use cvlan_proto::Message;
 use cvlan_proto::v1::{self, SyncFrame, sync_frame::Frame};
 use http::HeaderMap;
 use http::header::USER_AGENT;
+use ipnet::IpNet;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -93,7 +94,18 @@ fn sanitize_lock(report: &v1::LockReport) -> v1::LockReport {
         let valid = all.iter().take(LOCK_NODES_MAX).filter_map(|id| id.parse::<NodeId>().ok());
         valid.map(|id| id.text()).collect()
     };
+    let prefixes = |all: &[String]| -> Vec<String> {
+        let valid = all.iter().take(LOCK_NODES_MAX).filter_map(|it| it.parse::<IpNet>().ok());
+        valid.map(|prefix| prefix.to_string()).collect()
+    };
+    let limits = report.limits.as_ref().map(|limits| v1::AddressLimits {
+        ipv4_only: ids(&limits.ipv4_only),
+        routed: prefixes(&limits.routed),
+        routed_count: limits.routed_count.max(limits.routed.len() as u32),
+        closed_networks: prefixes(&limits.closed_networks),
+    });
     v1::LockReport {
+        limits,
         locked: report.locked,
         admitted: ids(&report.admitted),
         refused: ids(&report.refused),
