@@ -2,7 +2,7 @@
 
 use cvlan_base::sync::agent_feature::{
     CA_ROTATION, DNS_ONLY, EXITS, FLOWS, FORMER_RANGES, GATEWAYS, INBOUND, LABELS, LOGIN, NAMES,
-    POLICY, PREFIXES, SSH, SUBNETS, TRANSLATION, UPGRADE, VOUCH,
+    POLICY, PREFIXES, PUBLIC_ZONE, SSH, SUBNETS, TRANSLATION, UPGRADE, VOUCH,
 };
 
 /// The optional parts of a map that a client supports.
@@ -42,6 +42,8 @@ pub struct Capabilities {
     pub ssh: bool,
     /// See [`VOUCH`].
     pub vouch: bool,
+    /// See [`PUBLIC_ZONE`].
+    pub public_zone: bool,
 }
 
 /// The capabilities that add fields to peers. Clients that agree in them share encoded peers.
@@ -76,6 +78,7 @@ impl Capabilities {
             flows: supports(FLOWS),
             ssh: supports(SSH),
             vouch: supports(VOUCH),
+            public_zone: supports(PUBLIC_ZONE),
         }
     }
 

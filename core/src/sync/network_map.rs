@@ -142,6 +142,7 @@ impl NodeView {
             former_ranges: None,
             flow_logs: None,
             ssh: None,
+            public_zone: None,
         }
     }
 
@@ -465,7 +466,7 @@ pub fn scopes(state: &State, event: &v1::Event) -> impl Iterator<Item = (TenantI
     scopes.map(move |cvlan| (tenant, cvlan))
 }
 
-/// The CVLANs in which this event changes a DNS record, a domain, an exit node's DNS service, or the apps' certificate names.
+/// The CVLANs in which this event changes a DNS record, a domain, an exit node's DNS service, or the public zone.
 fn scopes_with_names(tenant: &TenantState, event: &v1::Event) -> Vec<CvlanId> {
     if let Some(Body::Presence(v1::PresenceEvent {
         kind: Some(presence_event::Kind::DnsChanged(e)),
@@ -474,7 +475,7 @@ fn scopes_with_names(tenant: &TenantState, event: &v1::Event) -> Vec<CvlanId> {
         return Vec::from_iter(tenant.nodes.get(&NodeId::of(&e.node_id)).map(|node| node.cvlan));
     }
     if matches!(nouns::kind_of(event), ("tenant", "zone_set" | "zone_removed")) {
-        return tenant.app_cvlans.iter().copied().collect();
+        return tenant.cvlans.keys().copied().collect();
     }
     tenant.names.changed_at(Seq(event.seq)).collect()
 }

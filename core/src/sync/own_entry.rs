@@ -62,6 +62,8 @@ pub(super) struct OwnSync {
     routes: RouteInputs,
     /// A gateway's DNS-only devices at the last comparison.
     dns_only: Option<Digest>,
+    /// The tenant's zone at the last update.
+    public_zone: Option<Arc<str>>,
     ssh: SshSync,
 }
 
@@ -167,7 +169,11 @@ impl OwnSync {
         let is_changed = is_changed || has_other_ssh && can_compare;
         let has_other_devices =
             has_device_changes && self.dns_only != dns_only_devices(current).as_ref().map(digest);
-        let may_differ = self.routes.update(current, None) || has_other_devices;
+        let zone = current.tenant.zone.as_ref().filter(|_| self.capabilities.public_zone);
+        let zone = zone.map(|zone| zone.name.clone());
+        let has_other_zone = self.public_zone != zone;
+        self.public_zone = zone;
+        let may_differ = self.routes.update(current, None) || has_other_devices || has_other_zone;
         if !(is_changed || may_differ && self.capabilities.prefixes) {
             return None;
         }
@@ -265,6 +271,7 @@ impl OwnSync {
             translations: translations.flatten(),
             dns_only: supports.dns_only.then(|| dns_only_devices(current)).flatten(),
             networks_standby: to_list(&standby),
+            public_zone: self.public_zone.as_deref().map(str::to_owned),
             ..head
         }
     }

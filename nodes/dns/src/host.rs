@@ -26,7 +26,7 @@ impl Server {
         let (policy, name) = (self.policy(), normalize(name));
         match policy.local_names.contains(&name) {
             true => Lookup::OtherDomain,
-            false => policy.find(CLIENT, &name, true),
+            false => policy.find(CLIENT, &name, Rtype::A, true),
         }
     }
 
@@ -39,7 +39,7 @@ impl Server {
             return Ok(None);
         }
         let has_exit = policy.exit.is_some();
-        let mut addresses = match policy.find(CLIENT, &name, true) {
+        let mut addresses = match policy.find(CLIENT, &name, Rtype::A, true) {
             Lookup::Addresses(addresses) => addresses,
             Lookup::NxDomain | Lookup::Ptr(_) => Vec::new(),
             Lookup::OtherDomain if !has_exit => return Ok(None),

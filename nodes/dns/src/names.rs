@@ -3,9 +3,12 @@
 //! The order is: a node's name, an exact record, the closest wildcard (RFC 4592), NXDOMAIN inside
 //! the CVLAN's zones, the longest split DNS domain. Reverse lookups in the CVLAN's ranges are
 //! answered too, because no other server knows private addresses (RFC 6303).
+//!
+//! In the tenant's public zone, records answer only A and AAAA. ACME clients need its public SOA, NS and TXT records.
 
 use cvlan_base::name::RESERVED_LABELS;
 use cvlan_link::network_map::{MapName, NetworkMap};
+use domain::base::iana::Rtype;
 use ipnet::IpNet;
 use std::iter::successors;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -56,7 +59,10 @@ impl<'a> View<'a> {
     }
 
     /// Looks up an absolute name.
-    pub fn find(&self, name: &str) -> Lookup {
+    pub fn find(&self, name: &str, qtype: Rtype) -> Lookup {
+        if is_public_question(self.map, name, qtype) {
+            return self.find_domain(name);
+        }
         if let Some(found) = parse_reverse_name(name).and_then(|network| self.find_reverse(network))
         {
             return found;
@@ -179,6 +185,13 @@ impl<'a> View<'a> {
     }
 }
 
+/// Returns true if the controllers answer this question in public DNS, so that no record may hide their answer.
+pub(crate) fn is_public_question(map: &NetworkMap, name: &str, qtype: Rtype) -> bool {
+    let zone = map.own().and_then(|own| own.public_zone.as_deref());
+    ![Rtype::A, Rtype::AAAA].contains(&qtype)
+        && zone.is_some_and(|zone| suffixes(name).any(|suffix| suffix == zone))
+}
+
 /// The name and its ancestors, longest first, without the root.
 fn suffixes(name: &str) -> impl Iterator<Item = &str> {
     successors(Some(name), |name| Some(name.split_once('.')?.1))
@@ -212,7 +225,7 @@ mod tests {
     use cvlan_proto::v1;
 
     fn find(map: &NetworkMap, name: &str) -> Lookup {
-        View::new(map, &|_| false).find(name)
+        View::new(map, &|_| false).find(name, Rtype::A)
     }
 
     fn own(cvlan: &str) -> v1::Self_ {

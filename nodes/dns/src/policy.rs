@@ -3,7 +3,7 @@
 
 use crate::dns_only;
 use crate::forward::{Attempt, Kind, Path, Plan};
-use crate::names::{Lookup, ROOT, View};
+use crate::names::{Lookup, ROOT, View, is_public_question};
 use crate::packet::{Origin, PORT};
 use crate::reply::{Query, Unsupported, error};
 use crate::resolvers::Resolvers;
@@ -13,7 +13,7 @@ use cvlan_base::net::internet::non_internet_ranges;
 use cvlan_link::network_map::SharedMap;
 use cvlan_tunnel::Filter;
 use domain::base::Message;
-use domain::base::iana::{OptRcode, Rcode};
+use domain::base::iana::{OptRcode, Rcode, Rtype};
 use ipnet::IpNet;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -138,7 +138,7 @@ impl Policy {
         if self.local_names.contains(&query.name) {
             return Decision::Forward(Plan(self.network_servers(origin)));
         }
-        let found = self.find(origin.client, &query.name, query.may_be_for_host());
+        let found = self.find(origin.client, &query.name, query.qtype, query.may_be_for_host());
         // A server that runs beside another `cvland` could resolve a short name in that one's map.
         let is_foreign = matches!(found, Lookup::OtherDomain | Lookup::Split { .. });
         if is_foreign && query.is_short() && !is_machine {
@@ -162,7 +162,8 @@ impl Policy {
     fn decide_unsupported(&self, origin: Origin, message: &[u8], rcode: OptRcode) -> Decision {
         let query =
             Query::first_question(message).filter(|it| !self.local_names.contains(&it.name));
-        let found = query.map(|it| self.find(origin.client, &it.name, it.may_be_for_host()));
+        let found =
+            query.map(|it| self.find(origin.client, &it.name, it.qtype, it.may_be_for_host()));
         let attempts = match found {
             Some(Lookup::Split { domain, servers }) if domain != ROOT => {
                 self.split_servers(origin, false, &servers)
@@ -177,22 +178,29 @@ impl Policy {
     pub fn response_for(&self, client: IpAddr, query: &[u8], response: Vec<u8>) -> Option<Vec<u8>> {
         let is_dns_only = self.map.read().dns_only_devices().contains_key(&client);
         let response = if is_dns_only { dns_only::restrict(query, response)? } else { response };
-        Some(self.correct_denial(query, response))
+        Some(self.correct_denial(client, query, response))
     }
 
-    /// Turns NXDOMAIN for an ancestor of the CVLAN's zones into NODATA, because it would deny the zones too (RFC 8020).
-    /// Such a name is still forwarded: the local network may have a real `acme.internal`.
-    fn correct_denial(&self, query: &[u8], response: Vec<u8>) -> Vec<u8> {
+    /// Turns NXDOMAIN into NODATA if it would also deny this server's own answers (RFC 8020).
+    ///
+    /// An ancestor of the CVLAN's zones is forwarded, because the local network may have a real `acme.internal`.
+    /// Public DNS denies the name of a record while the tenant's zone is not delegated.
+    fn correct_denial(&self, client: IpAddr, query: &[u8], response: Vec<u8>) -> Vec<u8> {
         let is_denial = Message::from_slice(&response).is_ok_and(|it| {
             it.header().rcode() == Rcode::NXDOMAIN && it.header_counts().ancount() == 0
         });
-        let is_ancestor = |query: Query| {
+        let is_ancestor = |query: &Query| {
             let suffix = format!(".{}", query.name);
             self.map.read().zones().iter().any(|zone| zone.ends_with(&suffix))
         };
+        let has_record = |query: &Query| {
+            let is_public = is_public_question(&self.map.read(), &query.name, query.qtype);
+            is_public
+                && matches!(self.find(client, &query.name, Rtype::A, false), Lookup::Addresses(_))
+        };
         if is_denial
             && self.settings.role != Role::Exit
-            && Query::parse(query).is_ok_and(is_ancestor)
+            && Query::parse(query).is_ok_and(|query| is_ancestor(&query) || has_record(&query))
         {
             return error(query, OptRcode::NOERROR).unwrap_or(response);
         }
@@ -200,7 +208,7 @@ impl Policy {
     }
 
     /// Looks a name up as the client sees it. Only a gateway's map has nodes that it must hide.
-    pub fn find(&self, client: IpAddr, name: &str, may_be_short: bool) -> Lookup {
+    pub fn find(&self, client: IpAddr, name: &str, qtype: Rtype, may_be_short: bool) -> Lookup {
         let map = self.map.read();
         // A host behind a subnet router has no rules of a node.
         let is_stranger = self.settings.role == Role::Gateway && map.peer_at(client).is_none();
@@ -212,13 +220,14 @@ impl Policy {
         let view = View::new(&map, &is_hidden);
         let may_be_short =
             may_be_short && !self.full_name_clients.iter().any(|it| it.contains(&client));
-        may_be_short.then(|| view.find_short(name)).flatten().unwrap_or_else(|| view.find(name))
+        let short = may_be_short.then(|| view.find_short(name)).flatten();
+        short.unwrap_or_else(|| view.find(name, qtype))
     }
 
     /// Returns true if the host's resolvers might answer the query from this machine's map.
     fn is_private(&self, query: &Query) -> bool {
         query.is_short()
-            || match View::new(&self.map.read(), &|_| false).find(&query.name) {
+            || match View::new(&self.map.read(), &|_| false).find(&query.name, query.qtype) {
                 Lookup::OtherDomain => false,
                 Lookup::Split { domain, .. } => domain != ROOT,
                 Lookup::NxDomain | Lookup::Addresses(_) | Lookup::Ptr(_) => true,

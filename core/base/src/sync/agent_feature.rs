@@ -36,6 +36,8 @@ pub const FLOWS: &str = "flows";
 pub const SSH: &str = "ssh";
 /// The agent reports its SSH state, and is sent which peers must vouch for their SSH connections.
 pub const VOUCH: &str = "vouch";
+/// The agent is sent its tenant's public DNS zone.
+pub const PUBLIC_ZONE: &str = "public-zone";
 /// An agent advertises this while it holds a peer without `must_vouch`, and gets a full map. Unlike [`LEARNS`], it also
 /// covers peers from an older controller, which ignores it.
 pub const LEARNS_VOUCH: &str = "learns-vouch";

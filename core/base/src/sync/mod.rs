@@ -8,7 +8,7 @@ use crate::fault::HEALTH;
 use crate::net::relay::FEATURE;
 use agent_feature::{
     DNS_ONLY, EXITS, FLOWS, FORMER_RANGES, GATEWAYS, INBOUND, LABELS, LOGIN, NAMES, POLICY,
-    PREFIXES, SELF_DELTA, SSH, SUBNETS, TRANSLATION, VOUCH,
+    PREFIXES, PUBLIC_ZONE, SELF_DELTA, SSH, SUBNETS, TRANSLATION, VOUCH,
 };
 
 pub use agent_feature::{CA_ROTATION, LEARNS, UPGRADE};
@@ -25,7 +25,7 @@ pub const FEATURES: &str = "cvlan-features";
 /// The header in which a polling agent reports its health, as the base64 of the message.
 pub const HEALTH_HEADER: &str = "cvlan-health";
 /// The optional features that agents of this version support.
-pub const SUPPORTED_FEATURES: [&str; 19] = [
+pub const SUPPORTED_FEATURES: [&str; 20] = [
     FEATURE,
     GATEWAYS,
     INBOUND,
@@ -45,6 +45,7 @@ pub const SUPPORTED_FEATURES: [&str; 19] = [
     FLOWS,
     SSH,
     VOUCH,
+    PUBLIC_ZONE,
 ];
 /// The query with which the agent of a disabled node asks the controller to hold its request until the node is enabled.
 pub const AWAIT_ENABLED: &str = "await=enabled";

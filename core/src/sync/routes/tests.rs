@@ -10,9 +10,11 @@ use crate::nouns::policy::PolicyCommand;
 use crate::policy::draft::Draft;
 use crate::route::RouteCommand;
 use crate::settings::diff;
-use crate::sync::agent_feature::FLOWS;
+use crate::sync::agent_feature::{FLOWS, PUBLIC_ZONE};
 use crate::sync::network_map::POLICY;
 use crate::sync::{Output, SUPPORTED_FEATURES, Session, View, own_features};
+use crate::tenant::TenantCommand;
+use crate::testing::dns::set_zone;
 use crate::testing::fleet::update;
 use crate::testing::own::set_cvlan;
 use crate::testing::policy::{names, request};
@@ -223,6 +225,30 @@ fn flow_logs_reach_connected_reconnecting_and_upgraded_agents() {
 
     older.features.push(FLOWS);
     assert_eq!(synced(&mut older, &w).as_deref(), Some("on"));
+}
+
+#[test]
+fn the_public_zone_reaches_connected_reconnecting_and_upgraded_agents() {
+    let mut w = world();
+    let synced = |agent: &mut Agent, w: &World| {
+        agent.sync(w);
+        agent.own.as_ref().unwrap().public_zone.clone()
+    };
+    let mut agents =
+        [false, true].map(|reconnects| Agent::new(NAS, &SUPPORTED_FEATURES, reconnects));
+    let mut older = Agent::new(HUB, &SUPPORTED_FEATURES, true);
+    older.features.retain(|it| *it != PUBLIC_ZONE);
+    for zone in [Some("a.example"), Some("b.example"), None, Some("a.example")] {
+        let remove = Command::Tenant(TenantCommand::RemoveZone { id: tenant(1) });
+        w.ok(zone.map_or(remove, |name| set_zone(1, name)));
+        for agent in &mut agents {
+            assert_eq!(synced(agent, &w).as_deref(), zone);
+        }
+        assert_eq!(synced(&mut older, &w), None);
+    }
+
+    older.features.push(PUBLIC_ZONE);
+    assert_eq!(synced(&mut older, &w).as_deref(), Some("a.example"));
 }
 
 #[test]

@@ -174,3 +174,42 @@ async fn an_exit_node_replaces_a_local_root_server_but_not_an_authoritative_one(
         assert!(attempt.server == port_53(wanted) && matches!(attempt.path, Path::Transport(..)));
     }
 }
+
+fn with_public_zone(role: Role) -> Fixture {
+    let rows = ["vpn.example to 2", "*.apps.vpn.example to 2", "myvpn.example to 2"];
+    let fixture = Fixture::new(role, &rows);
+    let map = fixture.server.network_map();
+    let mut own = map.read().own().unwrap().clone();
+    own.public_zone = Some("vpn.example".into());
+    map.apply_delta(Some(&own), &[], &[]);
+    fixture
+}
+
+#[tokio::test(start_paused = true)]
+async fn records_in_the_public_zone_answer_only_for_addresses() {
+    let mut fixture = with_public_zone(Role::Machine);
+    for (server, name, qtype, wanted) in [
+        (ASKED, "vpn.example", Rtype::A, "10.9.0.2"),
+        (ASKED, "a.apps.vpn.example", Rtype::AAAA, "fd09::2"),
+        (ASKED, "VPN.example", Rtype::SOA, ASKED),
+        (ASKED, "vpn.example", Rtype::NS, ASKED),
+        (ASKED, "_acme-challenge.apps.vpn.example", Rtype::TXT, ASKED),
+        (DNS, "_acme-challenge.apps.vpn.example", Rtype::TXT, RESOLVER),
+        (ASKED, "myvpn.example", Rtype::TXT, "NODATA"),
+        (ASKED, "db.office.internal", Rtype::TXT, "NODATA"),
+        (DENYING, "a.apps.vpn.example", Rtype::HTTPS, "NODATA"),
+        (DENYING, "other.vpn.example", Rtype::HTTPS, "NXDOMAIN"),
+    ] {
+        let found = fixture.exchange(OWN, server, &query(name, qtype)).await;
+        assert_eq!(found, wanted, "{name} {qtype} at {server}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_exit_node_withholds_only_the_addresses_in_the_public_zone() {
+    let mut fixture = with_public_zone(Role::Exit);
+    for (qtype, wanted) in [(Rtype::A, "NXDOMAIN"), (Rtype::TXT, RESOLVER)] {
+        let message = query("_acme-challenge.apps.vpn.example", qtype);
+        assert_eq!(fixture.exchange("10.9.0.3", DNS, &message).await, wanted);
+    }
+}

@@ -88,9 +88,9 @@ async fn a_hidden_node_is_like_a_deleted_one() {
     let fixture = Fixture::new(Role::Gateway, &rows);
     let (map, is_hidden) = (fixture.server.network_map().read(), |it| it == ip("10.9.0.2"));
     let view = View::new(&map, &is_hidden);
-    assert_eq!(view.find("db.office.internal"), Lookup::Addresses(vec![ip("10.9.0.3")]));
-    assert_eq!(view.find("wiki.office.internal"), Lookup::NxDomain);
-    assert_eq!(view.find("both.example"), Lookup::Addresses(vec![ip("10.9.0.4")]));
+    assert_eq!(view.find("db.office.internal", Rtype::A), Lookup::Addresses(vec![ip("10.9.0.3")]));
+    assert_eq!(view.find("wiki.office.internal", Rtype::A), Lookup::NxDomain);
+    assert_eq!(view.find("both.example", Rtype::A), Lookup::Addresses(vec![ip("10.9.0.4")]));
     assert_eq!((view.find_short("db"), view.find_short("wiki")), (None, None));
 }
 

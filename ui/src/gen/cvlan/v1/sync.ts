@@ -177,7 +177,14 @@ export interface Self {
     | string
     | undefined;
   /** Absent if no SSH rule concerns the machine, and for agents without the feature "ssh". */
-  ssh?: SshAccess | undefined;
+  ssh?:
+    | SshAccess
+    | undefined;
+  /**
+   * The tenant's public DNS zone, in which records answer only A and AAAA. Absent if there is none, and for agents without
+   * the feature "public-zone".
+   */
+  publicZone?: string | undefined;
 }
 
 /** SshAccess has the SSH rules for one machine. Each part of a map or delta may carry some. */
