@@ -142,6 +142,7 @@ chapter_restore() {
   add_host ctl
   trust_public_cas ctl
   use_systemd_resolved ctl
+  add_public_address
   type_command ctl 'sudo dpkg -i cvlan-controller_*.deb cvlan-gateway_*.deb' || fail "the packages on the new host"
   run_through ' setup '
   pin=$(grep -oPm 1 '^cvlanctl login .* \Ksha256:\w+' "$output") || fail "setup printed no login command"

@@ -2,6 +2,8 @@
 # The chapter on HTTPS for services. Meanwhile the controller's host runs systemd-resolved, its gateway and an agent.
 
 wiki=wiki.vpn.example.net
+# The check requires a public address. This one exists only on the containers' LAN.
+public_address=11.0.0.1
 
 chapter_https() {
   prepare_https_hosts
@@ -20,7 +22,9 @@ chapter_https() {
   check_unattended_renewal db web grafana.apps.vpn.example.net
 
   open_guide https.md lego
-  replace 'lego --accept-tos' "lego --server ${acme_directory:?} --accept-tos"
+  # Debian has lego 4, which needs the changes that the guide names.
+  replace 'lego run' "lego --server ${acme_directory:?}"
+  replace --deploy-hook 'run --run-hook'
   run_rest
   on web "openssl x509 -noout -checkhost $wiki -in /etc/lego/certificates/$wiki.crt" | grep -q 'does match' || fail "lego has no certificate"
 
@@ -36,6 +40,10 @@ chapter_https() {
 prepare_https_hosts() {
   local machine
   use_systemd_resolved ctl
+  add_public_address
+  in_namespace services ip route add $public_address dev eth0
+  sed -i '/^ctl\.example\.net\. 1 A /d' "${work:?}/example.net.zone"
+  add_public_record "ctl.example.net. 1 A $public_address"
   type_command ctl 'cvlanctl token create --install --expires 1h' || fail "token create"
   install_agents ctl
 
@@ -52,11 +60,14 @@ prepare_https_hosts() {
   done
 }
 
+add_public_address() { on ctl "ip address add $public_address dev lo"; }
+
 delegate_zone() {
   local record='vpn.example.net. NS ctl.example.net.'
   open_guide https.md 'Delegate a zone'
-  replace 203.0.113.5 "${lan_addresses[ctl]:?}"
-  replace 'answers over UDP and TCP' 'answers over UDP and TCP, but a public CA cannot reach this private address'
+  # lego finds the name server's private address in the hosts file.
+  replace CVLAN_DNS_LISTEN=203.0.113.5 "CVLAN_DNS_LISTEN=$public_address,${lan_addresses[ctl]:?}"
+  replace '(203.0.113.5)' "($public_address)"
   run_through ' zone set '
 
   ! zone_is_healthy || fail "the check passes without the NS record"

@@ -13,6 +13,11 @@ pub const RESOLVER: &str = "192.0.2.53";
 const ROOT_SERVER: &str = "192.0.2.54";
 pub const DIRECTORY: &str = "https://192.0.2.53:14000/dir";
 
+/// The check requires public addresses. This range exists only on the test's bridge.
+pub fn route_public_range(netns: &Netns) {
+    ip(&format!("-n {} route add 11.0.0.0/24 dev wan", netns.0));
+}
+
 const UNBOUND: &str = r#"server:
   access-control: 192.0.2.0/24 allow
   username: ""
@@ -56,6 +61,7 @@ impl Authority {
         let netns = Netns::new("ca")?;
         wire(net, &netns, &format!("{RESOLVER}/24"));
         ip(&format!("-n {} addr add {ROOT_SERVER}/24 dev wan", netns.0));
+        route_public_range(&netns);
         let dir = tempfile::tempdir().unwrap();
         Some(Self { root_server: None, resolver: None, pebble: None, netns, dir })
     }

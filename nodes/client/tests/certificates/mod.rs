@@ -3,11 +3,12 @@
 //! Only `make soak` runs orders, because Pebble gives up on a query after two seconds.
 
 mod authority;
+mod check;
 
 use crate::apps::failover::start_cluster;
-use crate::namespaces::Netns;
+use crate::namespaces::{Netns, ip};
 use crate::{Controller, Machine, Running, add_default_route, filter, net, program, wire};
-use authority::{Authority, DIRECTORY, RESOLVER};
+use authority::{Authority, DIRECTORY, RESOLVER, route_public_range};
 use cvlan_testkit::{Tailscale, TailscaleRelease, until_blocking};
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -15,13 +16,23 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 const CONTROLLER: &str = "192.0.2.1";
+const ZONE: &str = "vpn.example.net";
 const WIKI: &str = "wiki.vpn.example.net";
+
+/// The second address of the controller at this address.
+fn public_address(address: &str) -> String {
+    address.replace("192.0.2.", "11.0.0.")
+}
+
+fn add_public_address(netns: &Netns, address: &str) {
+    ip(&format!("-n {} addr add {}/32 dev lo", netns.0, public_address(address)));
+}
 
 /// The public records that delegate the zone to the controllers at these addresses.
 fn delegation(addresses: &[&str]) -> Vec<String> {
     let records = |n: usize| {
         [
-            format!("ctl{n}.example.net. 60 A {}", addresses[n]),
+            format!("ctl{n}.example.net. 60 A {}", public_address(addresses[n])),
             format!("vpn.example.net. 60 NS ctl{n}.example.net."),
         ]
     };
@@ -35,15 +46,23 @@ fn use_resolver(netns: &Netns) {
 fn host(net: &Netns, name: &str, address: &str) -> Netns {
     let netns = Netns::new(name).unwrap();
     wire(net, &netns, &format!("{address}/24"));
+    route_public_range(&netns);
     use_resolver(&netns);
+    netns
+}
+
+fn controller_host(net: &Netns, address: &str) -> Netns {
+    let netns = host(net, "m", address);
+    add_public_address(&netns, address);
     netns
 }
 
 /// Starts a controller with a name server, and returns a registration token.
 fn start_controller<'a>(net: &'a Netns, dir: &'a Path) -> (Controller<'a>, String) {
     use_resolver(net);
+    add_public_address(net, CONTROLLER);
     let mut controller = Controller { net, dir, host: CONTROLLER, port: 8444, process: None };
-    controller.start_with(&["--dns-listen", CONTROLLER]);
+    controller.start_with(&["--dns-listen", &public_address(CONTROLLER)]);
     controller.login();
     let token = controller.create_app_tenant("acme");
     controller.ctl("tenant zone set acme vpn.example.net --name-servers ctl0.example.net");
@@ -55,6 +74,15 @@ fn run(command: &mut Command) -> Result<String, String> {
     let output = command.stdin(Stdio::null()).output().unwrap();
     let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
     if output.status.success() { Ok(text) } else { Err(text) }
+}
+
+/// Asks the host's usual name server, as its programs do.
+fn wait_for_answer(netns: &Netns, question: &str, wanted: &str) {
+    until_blocking(&format!("{question} has {wanted}"), || {
+        let text =
+            run(netns.command("dig").args(["+tries=1", "+time=1"]).args(question.split(' ')))?;
+        if text.contains(wanted) { Ok(()) } else { Err(text) }
+    });
 }
 
 fn certified_names(certificate: &Path) -> String {
@@ -112,31 +140,29 @@ impl Machine<'_> {
         self.certbot(authority, &Vec::from_iter(flags.split(' ').chain(hook)))
     }
 
+    /// Runs lego 4 or 5, whichever is installed.
     fn order_with_lego(
         &self,
         authority: &Authority,
         name: &str,
-        flags: &[&str],
+        awaits_all_servers: bool,
     ) -> Result<String, String> {
         let hook = self.dir.path().join("hook");
         fs::write(&hook, "#!/bin/sh\nexec cvlancli acme-hook \"$@\"\n").unwrap();
         fs::set_permissions(&hook, fs::Permissions::from_mode(0o755)).unwrap();
+        let is_version_4 = run(Command::new("lego").arg("--help"))?.contains("--accept-tos");
+        let wait = match (awaits_all_servers, is_version_4) {
+            (true, _) => "",
+            (false, true) => "--dns.disable-cp",
+            (false, false) => "--dns.propagation.disable-ans",
+        };
+        let flags = format!(
+            "--server {DIRECTORY} --accept-tos -m admin@example.net --path lego --dns exec {wait} -d {name}"
+        );
+        let arguments = if is_version_4 { format!("{flags} run") } else { format!("run {flags}") };
         let mut lego = self.acme_client(authority, "lego");
-        lego.env("EXEC_PATH", hook).env("EXEC_POLLING_INTERVAL", "1").args(flags);
-        run(lego.args([
-            "-s",
-            DIRECTORY,
-            "-a",
-            "-m",
-            "a@example.net",
-            "--path",
-            "lego",
-            "--dns",
-            "exec",
-            "-d",
-            name,
-            "run",
-        ]))
+        lego.env("EXEC_PATH", hook).env("EXEC_POLLING_INTERVAL", "1");
+        run(lego.args(arguments.split_whitespace()))
     }
 }
 
@@ -205,6 +231,17 @@ fn the_check_names_a_wrong_delegation_and_a_resolver_sees_a_machines_challenge()
     assert!(
         authority.wait_for_dns(RESOLVER, &format!("{WIKI} A"), "NOERROR").contains("ANSWER: 0")
     );
+
+    for name in [ZONE, "*.wiki.vpn.example.net"] {
+        controller.ctl(&format!("-t acme name add {name} --to web"));
+    }
+    wait_for_answer(&web_host, &format!("{txt_name} A"), &controller.address("web"));
+    wait_for_answer(&web_host, &format!("{txt_name} TXT"), &value);
+    wait_for_answer(&web_host, "vpn.example.net NS +short", "ctl0.example.net.");
+
+    // Without a zone, the agent answers every type itself.
+    controller.ctl("tenant zone unset acme --yes");
+    wait_for_answer(&web_host, "vpn.example.net NS", "flags: qr aa");
 }
 
 #[test]
@@ -221,8 +258,11 @@ fn certbot_and_lego_obtain_and_renew_certificates_that_a_peer_verifies_in_soak()
     let _own = Machine::start(&net, "ctl", &token);
     controller.wait_for_nodes(3);
     hosts[1].wait_until_reachable(&controller.address("web"));
-    for name in [WIKI, "*.apps.vpn.example.net"] {
+    for name in [WIKI, ZONE, "*.vpn.example.net", "*.apps.vpn.example.net"] {
         controller.ctl(&format!("-t acme name add {name} --to web"));
+    }
+    for netns in [&net, &hosts[0]] {
+        wait_for_answer(netns, "a.apps.vpn.example.net A", &controller.address("web"));
     }
     until_blocking("the zone is healthy", || controller.try_ctl("tenant zone check acme"));
 
@@ -233,8 +273,10 @@ fn certbot_and_lego_obtain_and_renew_certificates_that_a_peer_verifies_in_soak()
         certified_names(&live.join("apps.vpn.example.net/cert.pem")),
         "*.apps.vpn.example.net apps.vpn.example.net"
     );
-    for (name, file) in [(WIKI, WIKI), ("*.apps.vpn.example.net", "_.apps.vpn.example.net")] {
-        web.order_with_lego(&authority, name, &[]).unwrap();
+    for (name, file) in
+        [(WIKI, WIKI), (ZONE, ZONE), ("*.apps.vpn.example.net", "_.apps.vpn.example.net")]
+    {
+        web.order_with_lego(&authority, name, true).unwrap();
         assert_eq!(
             certified_names(&web.dir.path().join(format!("lego/certificates/{file}.crt"))),
             name
@@ -313,7 +355,7 @@ fn twenty_orders_succeed_while_one_of_three_voters_is_partitioned_in_soak() {
     let Some(net) = net() else { return };
     let Some(mut authority) = Authority::start(&net) else { return };
     let addresses = ["192.0.2.101", "192.0.2.102", "192.0.2.103"];
-    let hosts = addresses.map(|address| host(&net, "m", address));
+    let hosts = addresses.map(|address| controller_host(&net, address));
     authority.publish(&delegation(&addresses));
     let dirs = addresses.map(|_| tempfile::tempdir().unwrap());
     let mut members = [0, 1, 2].map(|n| Controller {
@@ -344,8 +386,7 @@ fn twenty_orders_succeed_while_one_of_three_voters_is_partitioned_in_soak() {
     );
     for n in 0..20 {
         // lego itself would wait until every name server has the challenge.
-        web.order_with_lego(&authority, &format!("n{n}.vpn.example.net"), &["--dns.disable-cp"])
-            .unwrap();
+        web.order_with_lego(&authority, &format!("n{n}.vpn.example.net"), false).unwrap();
     }
     authority.wait_for_dns(addresses[0], "vpn.example.net SOA", "SERVFAIL");
 

@@ -44,7 +44,7 @@ pub enum Verb {
     },
     /// Show a tenant's zone, and its DNS records with the last ACME challenge of each
     Get(Selector),
-    /// Query the zone's name servers and its delegation; exits with 1 unless every step passes
+    /// Publish a test challenge, and read it as a certificate authority would; exits with 1 unless every step passes
     Check {
         #[command(flatten)]
         selector: Selector,
@@ -216,7 +216,7 @@ fn print_check(global: &Global, check: &Parsed<ZoneCheck>) -> Result<(), Failure
             return Ok(());
         }
         "failing" => "a step has failed, so certificate orders may fail",
-        _ => "the controller could not complete the check",
+        _ => "the controller could not confirm that a public CA can read the challenges",
     };
     Err(Failure::new("zone_unhealthy", detail))
 }

@@ -28,6 +28,8 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout, timeout_at};
 
+/// The code with which a member refuses a request of a later version.
+pub const QUESTION_UNKNOWN: &str = "question_unknown";
 /// Maximum response size.
 pub const RESPONSE_BYTES_MAX: usize = 16 << 20;
 /// Response timeout. It allows for a write, a leader election, and queueing for a password hash.
@@ -168,11 +170,14 @@ impl VoterClient {
 
     /// Like [`Self::request_member`], for a long poll. It takes no permit: the caller limits its own requests.
     pub async fn poll_member(&self, member: MemberId, kind: Kind) -> Option<VoterAnswer> {
+        self.exchange(member, kind).await.filter(|reply| reply.refused.is_empty())
+    }
+
+    /// Like [`Self::poll_member`], but also returns a refusal.
+    pub async fn exchange(&self, member: MemberId, kind: Kind) -> Option<VoterAnswer> {
         let address = self.log.head().members.addresses.get(&member.0)?.clone();
         let request = VoterQuestion { kind: Some(kind) };
-        let reply =
-            request_one(&self.log, &self.transport, member.0, &address, &request).await.ok()?;
-        reply.refused.is_empty().then_some(reply)
+        request_one(&self.log, &self.transport, member.0, &address, &request).await.ok()
     }
 
     /// Like [`VoterClient::ask`], for validating a token that has not been seen before.

@@ -247,7 +247,11 @@ export interface VoterQuestion {
    * Between members: until when do the backups that this member knows count as recent? The response body has the
    * milliseconds since 1970, in 8 bytes, big-endian.
    */
-  backupDeadline?: boolean | undefined;
+  backupDeadline?:
+    | boolean
+    | undefined;
+  /** Between members: a challenge of `zone check`, as JSON, for the name server. The response has no body. */
+  checkChallenge?: Uint8Array | undefined;
 }
 
 /**

@@ -1,6 +1,7 @@
 //! Cluster members. The log decides which controllers may be members; Raft decides which are
 //! learners, voters and the leader.
 
+use super::zone::removal::leftover_warnings;
 use crate::service::call::{Call, Reply};
 use crate::service::collection::{Rendered, Source};
 use crate::service::maintenance::warnings;
@@ -173,10 +174,13 @@ pub async fn remove(Call { cx, path, .. }: Call<op::MemberDelete>) -> Reply {
     let id = find_authorized(app, caller, &path.member).await?.id;
     // Do not change Raft for a command that the log would reject.
     app.dry_run(&app.log.head(), caller, Command::Member(MemberCommand::Remove { id }))?;
+    // A controller that removes itself has no time for DNS queries afterwards.
+    let leftovers = leftover_warnings(&app.log.head().state, id).await;
     if app.log.head().members.addresses.contains_key(&id.0) {
         await_change(app.log.member_remove(id.0)).await?;
     }
     let response = app.write(caller, Command::Member(MemberCommand::Remove { id })).await?;
+    caller.notices.extend(leftovers);
     Ok(app.written(&response, ()))
 }
 

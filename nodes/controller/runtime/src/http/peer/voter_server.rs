@@ -13,6 +13,7 @@
 //!  AppProbe               from any member ─► has this member a change, a client that waits for a login, or a stalled log?
 //!  ObservationsAfter      from a voter? ─► waits for a change of the flows and logins
 //!  BackupDeadline         from any member ─► until when the known backups count as recent
+//!  CheckChallenge         from any member ─► the name server serves it for a minute
 //!  WebhookPosition        read by any member; written by a voter of the current term
 //!  WebCertificateRequest  from a voter? ─► the same ACME settings? ─► the certificate with its key
 //! ```
@@ -27,7 +28,7 @@ use crate::base::task::spawn_blocking;
 use crate::base::urls::host_of;
 use crate::cluster::join::{REQUEST_TIMEOUT, read_message, write_message};
 use crate::cluster::runtime::PeerContext;
-use crate::cluster::voter_client::{RESPONSE_BYTES_MAX, RESPONSE_TIMEOUT};
+use crate::cluster::voter_client::{QUESTION_UNKNOWN, RESPONSE_BYTES_MAX, RESPONSE_TIMEOUT};
 use crate::http::body::BODY_LARGE_MAX;
 use crate::http::peer::{Membership, membership_of};
 use crate::http::server::Client;
@@ -185,8 +186,9 @@ impl RequestHandler<'_> {
                 let body = deadline_ms.to_be_bytes().to_vec();
                 Ok(VoterAnswer { body, ..VoterAnswer::default() })
             }
+            Some(Kind::CheckChallenge(request)) => Ok(self.check_challenge(&request).await?),
             None => Err(Problem::invalid(
-                "question_unknown",
+                QUESTION_UNKNOWN,
                 "this cluster member does not support the request",
             )
             .into()),
@@ -300,11 +302,20 @@ impl RequestHandler<'_> {
         Ok(VoterAnswer { body: probe::respond(&app, request).await?, ..VoterAnswer::default() })
     }
 
-    async fn observations(&self, peer: &MemberPeer, after: u64) -> Result<VoterAnswer, Problem> {
-        // A new member knows the voters only once it has started.
+    async fn wait_until_started(&self) -> Result<Arc<App>, Problem> {
         let mut routers = self.routers.clone();
         let started = routers.wait_for(Option::is_some).await.ok().and_then(|it| it.clone());
-        let app = started.ok_or_else(keys_missing)?.app;
+        Ok(started.ok_or_else(keys_missing)?.app)
+    }
+
+    async fn check_challenge(&self, request: &[u8]) -> Result<VoterAnswer, Problem> {
+        self.wait_until_started().await?.zones.check_challenges.receive(request)?;
+        Ok(VoterAnswer::default())
+    }
+
+    async fn observations(&self, peer: &MemberPeer, after: u64) -> Result<VoterAnswer, Problem> {
+        // A new member knows the voters only once it has started.
+        let app = self.wait_until_started().await?;
         check_voter(&app.log.head(), peer)?;
         let body = replication::respond(&app, MemberId(peer.member), after).await?;
         Ok(VoterAnswer { body, ..VoterAnswer::default() })

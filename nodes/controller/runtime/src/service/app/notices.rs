@@ -25,6 +25,10 @@ const ESCAPED: &AsciiSet = &CONTROLS.add(b'%').add(b',').add(b'"');
 pub struct Notices(Arc<Mutex<Vec<String>>>);
 
 impl Notices {
+    pub fn extend(&self, notices: Vec<String>) {
+        self.0.lock().extend(notices);
+    }
+
     /// The value of `Cvlan-Notice`: percent-encoded sentences, separated by commas.
     pub fn to_header(&self) -> Option<String> {
         let all = self.0.lock();
@@ -63,7 +67,7 @@ pub(super) async fn record(
         notices(&before, &events, shows_authors)
     });
     let found = found.await.unwrap_or_default();
-    caller.notices.0.lock().extend(found);
+    caller.notices.extend(found);
 }
 
 #[cfg(test)]

@@ -4,12 +4,14 @@
 //!  node ─► publish_challenge ─► log ─► state ◄─ reply ◄─ name_server, once the leader has confirmed the state ◄─ the CA's resolver
 //! ```
 
+pub mod check_challenge;
 pub mod name_server;
 pub mod reply;
 mod udp;
 
 use crate::base::problem::Problem;
 use crate::service::App;
+use check_challenge::CheckChallenges;
 use cvlan_core::dns::NameCommand;
 use cvlan_core::id::TenantId;
 use cvlan_core::rules::LEVEL_11;
@@ -27,6 +29,7 @@ use tokio::time::Instant;
 /// The local state of this controller's zones.
 pub struct Zones {
     pub has_name_server: bool,
+    pub check_challenges: CheckChallenges,
     /// Why the name server does not listen on an address.
     faults: Mutex<BTreeMap<SocketAddr, String>>,
     /// Each tenant's last check of its delegation. The lock is held while a check runs.
@@ -42,7 +45,12 @@ pub struct LastCheck {
 
 impl Zones {
     pub fn new(has_name_server: bool) -> Self {
-        Self { has_name_server, faults: Mutex::default(), checks: Mutex::default() }
+        Self {
+            has_name_server,
+            check_challenges: CheckChallenges::default(),
+            faults: Mutex::default(),
+            checks: Mutex::default(),
+        }
     }
 
     pub fn faults(&self) -> Vec<String> {

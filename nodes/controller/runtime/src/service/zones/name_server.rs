@@ -82,7 +82,11 @@ async fn answer_queries(app: &App, mut queries: mpsc::Receiver<Query>) -> Infall
         let _ = timeout(CONFIRM_INTERVAL, queries.recv_many(&mut batch, QUEUE_MAX)).await;
         let is_confirmed = confirm(app).await;
         let head = app.log.head();
-        let confirmed = Confirmed { state: &head.state, now_ms: now_ms().max(head.time_ms) };
+        let confirmed = Confirmed {
+            state: &head.state,
+            checks: &app.zones.check_challenges,
+            now_ms: now_ms().max(head.time_ms),
+        };
         for query in batch.drain(..) {
             query.answer(is_confirmed.then_some(confirmed));
             // The relay and the agents' streams share this thread.

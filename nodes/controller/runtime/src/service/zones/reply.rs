@@ -4,12 +4,14 @@
 //! |---|---|
 //! | SOA or NS at a zone's apex | those records |
 //! | TXT at `_acme-challenge.NAME` | the live challenges |
+//! | TXT at `_cvlan-check-RANDOM.ZONE`, or at the apex | the challenges of `zone check` |
 //! | any other in a zone | NOERROR with only the SOA, whether or not the name has a record |
 //! | outside every zone, or a zone transfer | REFUSED |
 //!
 //! NXDOMAIN would deny all names below the queried one (RFC 8020), and resolvers ask for each parent label first (RFC 9156).
 //! Every TTL is 0, so that no resolver remembers the absence of a challenge.
 
+use super::check_challenge::CheckChallenges;
 use cvlan_core::State;
 use cvlan_core::dns::challenge::served_values;
 use cvlan_core::state::TenantState;
@@ -34,6 +36,7 @@ pub type OwnedName = Name<Array<255>>;
 #[derive(Clone, Copy)]
 pub struct Confirmed<'s> {
     pub state: &'s State,
+    pub checks: &'s CheckChallenges,
     /// Not before the log's time.
     pub now_ms: u64,
 }
@@ -70,12 +73,14 @@ pub fn respond(
         Ok(question) => question,
         Err(rcode) => return error(rcode),
     };
-    let Some(Confirmed { state, now_ms }) = confirmed else { return error(OptRcode::SERVFAIL) };
+    let Some(Confirmed { state, checks, now_ms }) = confirmed else {
+        return error(OptRcode::SERVFAIL);
+    };
     let Some((tenant, zone)) = state.zone_containing(&name) else {
         return error(OptRcode::REFUSED);
     };
 
-    let full = Lookup { query, name: &name, qtype, tenant, zone, now_ms }.answer()?;
+    let full = Lookup { query, name: &name, qtype, tenant, zone, checks, now_ms }.answer()?;
     if full.len() <= size_max {
         return Some(full);
     }
@@ -110,6 +115,7 @@ struct Lookup<'l> {
     qtype: Rtype,
     tenant: &'l TenantState,
     zone: &'l Zone,
+    checks: &'l CheckChallenges,
     now_ms: u64,
 }
 
@@ -130,7 +136,9 @@ impl Lookup<'_> {
                 }
             }
             Rtype::TXT | Rtype::ANY => {
-                for value in served_values(self.tenant, self.name, self.now_ms) {
+                let of_checks = self.checks.served_values(&self.zone.name, self.name);
+                let of_nodes = served_values(self.tenant, self.name, self.now_ms);
+                for value in of_checks.iter().map(String::as_str).chain(of_nodes) {
                     let string = [&[value.len() as u8], value.as_bytes()].concat();
                     answer.push((&owner, TTL_S, Txt::from_octets(string.as_slice()).ok()?)).ok()?;
                 }

@@ -8,7 +8,7 @@ use domain::base::ParsedName;
 use domain::base::iana::{Rcode, Rtype};
 use domain::base::{Message, MessageBuilder, Serial};
 use domain::dep::octseq::array::Array;
-use domain::rdata::{A, Aaaa, Caa, Ns, Soa};
+use domain::rdata::{A, Aaaa, Caa, Ns, Soa, Txt};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::time::Duration;
 use std::{fmt, io};
@@ -61,8 +61,18 @@ pub(super) struct Response {
     pub caa: Vec<Property>,
     /// The answer has a DS record of the queried name.
     pub has_ds: bool,
-    /// The primary server and the serial, if the answer has the SOA of the queried name.
-    pub soa: Option<(String, Serial)>,
+    /// The values of the TXT records in the answer.
+    pub texts: Vec<String>,
+    /// From the answer, or from a negative response.
+    pub soa: Option<ZoneAuthority>,
+}
+
+/// The parts of an SOA record that the check reads.
+#[derive(Clone, Debug)]
+pub(super) struct ZoneAuthority {
+    pub zone: String,
+    pub primary: String,
+    pub serial: Serial,
 }
 
 impl Response {
@@ -73,8 +83,12 @@ impl Response {
         let sections = [answer, message.authority().ok()?];
         let ns = sections.into_iter().flat_map(|it| it.limit_to::<Ns<ParsedName<_>>>().flatten());
         let ns = ns.filter(|it| name_text(it.owner()) == name);
-        let mut soa = answer.limit_to::<Soa<ParsedName<_>>>().flatten();
-        let soa = soa.find(|it| name_text(it.owner()) == name);
+        let soa = sections
+            .into_iter()
+            .find_map(|it| it.limit_to::<Soa<ParsedName<_>>>().flatten().next());
+        let texts = answer.limit_to::<Txt<&[u8]>>().flatten();
+        let texts =
+            texts.map(|it| it.data().iter().map(String::from_utf8_lossy).collect::<String>());
         let caa = answer.limit_to::<Caa<&[u8]>>().flatten().map(|it| Property {
             flags: it.data().flags().bits(),
             tag: it.data().tag().to_string().to_ascii_lowercase(),
@@ -89,7 +103,12 @@ impl Response {
             addresses: ipv4.chain(ipv6).collect(),
             has_cname,
             name_servers: ns.map(|it| name_text(it.data().nsdname())).collect(),
-            soa: soa.map(|it| (name_text(it.data().mname()), it.data().serial())),
+            texts: texts.collect(),
+            soa: soa.map(|it| ZoneAuthority {
+                zone: name_text(it.owner()),
+                primary: name_text(it.data().mname()),
+                serial: it.data().serial(),
+            }),
         })
     }
 
@@ -169,6 +188,30 @@ async fn exchange_tcp(server: IpAddr, request: &[u8]) -> io::Result<Vec<u8>> {
     let mut response = vec![0; stream.read_u16().await?.into()];
     stream.read_exact(&mut response).await?;
     Ok(response)
+}
+
+/// A server from which a challenge is read.
+#[derive(Clone, Copy)]
+pub(super) enum Server<'s> {
+    Authoritative(IpAddr, Transport),
+    Recursive(&'s Resolver),
+}
+
+impl Server<'_> {
+    pub async fn query(self, name: &str, qtype: Rtype) -> io::Result<Response> {
+        match self {
+            Self::Authoritative(address, transport) => {
+                query(address, Question { name, qtype, is_recursive: false }, transport).await
+            }
+            Self::Recursive(resolver) => resolver.query(name, qtype).await,
+        }
+    }
+
+    /// Returns true if a CA would use this response. It ignores a name server that is not authoritative.
+    pub fn is_usable(self, response: &Response) -> bool {
+        response.rcode == Rcode::NOERROR
+            && (response.is_authoritative || matches!(self, Self::Recursive(_)))
+    }
 }
 
 /// A recursive resolver.

@@ -1,8 +1,14 @@
 //! A tenant's public DNS zone, and the check of its delegation.
 
 mod caa;
+mod challenge;
+mod check;
 mod delegation;
 mod dns_client;
+mod finding;
+mod hosts;
+mod release_0_5;
+pub(super) mod removal;
 
 use crate::service::call::{Call, Reply};
 use cvlan_core::Command;
@@ -52,7 +58,7 @@ pub async fn check(Call { cx, .. }: Call<op::ZoneCheckGet>) -> Reply<v1::ZoneChe
         let address = text.parse().map_err(|_| {
             Problem::invalid("query_invalid", "the resolver must be an IP address, such as 9.9.9.9")
         })?;
-        return Ok(cx.read(delegation::check(&cx.head.state, zone, &Resolver::at(address)).await));
+        return Ok(cx.read(check::run(&cx.app, zone, &Resolver::at(address)).await?));
     }
 
     let slot = cx.app.zones.checks.lock().entry(tenant.record.id).or_default().clone();
@@ -63,7 +69,7 @@ pub async fn check(Call { cx, .. }: Call<op::ZoneCheckGet>) -> Reply<v1::ZoneChe
     if let Some(last) = last.as_ref().filter(is_current).filter(|_| !is_superadmin) {
         return Ok(cx.read(last.result.clone()));
     }
-    let result = delegation::check(&cx.head.state, zone, &Resolver::of_host()).await;
+    let result = check::run(&cx.app, zone, &Resolver::of_host()).await?;
     *last = Some(LastCheck { finished: Instant::now(), revision, result: result.clone() });
     Ok(cx.read(result))
 }

@@ -37,7 +37,8 @@ fn query(name: &str, qtype: Rtype, edns_version: Option<u8>) -> Vec<u8> {
 }
 
 fn ask(w: &World, query: &[u8], size_max: usize) -> Option<Message<Vec<u8>>> {
-    let confirmed = Confirmed { state: &w.state, now_ms: w.now_ms };
+    let checks = &CheckChallenges::default();
+    let confirmed = Confirmed { state: &w.state, checks, now_ms: w.now_ms };
     respond(query, Some(confirmed), size_max).map(|bytes| Message::from_octets(bytes).unwrap())
 }
 
