@@ -174,13 +174,12 @@ pub async fn remove(Call { cx, path, .. }: Call<op::MemberDelete>) -> Reply {
     let id = find_authorized(app, caller, &path.member).await?.id;
     // Do not change Raft for a command that the log would reject.
     app.dry_run(&app.log.head(), caller, Command::Member(MemberCommand::Remove { id }))?;
-    // A controller that removes itself has no time for DNS queries afterwards.
-    let leftovers = leftover_warnings(&app.log.head().state, id).await;
+    let before = app.log.head();
     if app.log.head().members.addresses.contains_key(&id.0) {
         await_change(app.log.member_remove(id.0)).await?;
     }
     let response = app.write(caller, Command::Member(MemberCommand::Remove { id })).await?;
-    caller.notices.extend(leftovers);
+    caller.notices.extend(leftover_warnings(&before.state, id).await);
     Ok(app.written(&response, ()))
 }
 
