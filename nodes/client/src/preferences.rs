@@ -57,6 +57,8 @@ pub struct HostPreferences {
     pub accept_routes: bool,
     pub accept_dns: bool,
     pub offered_routes_only: bool,
+    /// Off in the file of an older version. A new enrolment turns it on.
+    pub tailscale_exemption: bool,
     pub overlap: OverlapMode,
     pub exit_lan_access: bool,
     pub docker_short_names: bool,
@@ -74,6 +76,9 @@ pub struct HostChange {
     /// A daemon of 0.4 refuses this field.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub offered_routes_only: Option<bool>,
+    /// A daemon of 0.5 refuses this field.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tailscale_exemption: Option<bool>,
     pub overlap: Option<OverlapMode>,
     pub exit_lan_access: Option<bool>,
     pub docker_short_names: Option<bool>,
@@ -125,6 +130,7 @@ impl Default for HostPreferences {
             accept_routes: true,
             accept_dns: true,
             offered_routes_only: false,
+            tailscale_exemption: false,
             overlap: OverlapMode::default(),
             exit_lan_access: true,
             docker_short_names: false,

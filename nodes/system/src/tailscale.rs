@@ -4,7 +4,7 @@ use ipnet::IpNet;
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-pub use crate::platform::{Bypass, InputChain, read_tailnet};
+pub use crate::platform::{InputChain, read_tailnet};
 
 /// The ranges of all tailnets.
 pub const IPV4_RANGE: IpNet = IpNet::new_assert(IpAddr::V4(Ipv4Addr::new(100, 64, 0, 0)), 10);

@@ -2,6 +2,8 @@
 
 use crate::packet::{IdentMessage, addresses};
 use crate::{DropReason, Lock, PublicKey};
+use ipnet::IpNet;
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -11,6 +13,25 @@ pub struct Consent {
     pub lock: Option<Arc<Lock>>,
     /// The local addresses of a machine that forwards only what it offers. Its peers are not limited.
     pub offered: Option<Arc<Lock>>,
+    /// A local default route in either table does not cover these networks.
+    pub own_networks: Arc<OwnNetworks>,
+    /// Addresses that the lock lists for one device, and that another node has now.
+    pub reassigned: Arc<BTreeSet<IpAddr>>,
+}
+
+/// The networks to which the machine is attached, as far as their addresses are public.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct OwnNetworks {
+    pub prefixes: Vec<IpNet>,
+    /// The machine's own addresses. They reach its own ports, for which it has access rules.
+    pub host_addresses: BTreeSet<IpAddr>,
+}
+
+impl OwnNetworks {
+    fn has_neighbour(&self, address: IpAddr) -> bool {
+        self.prefixes.iter().any(|it| it.contains(&address))
+            && !self.host_addresses.contains(&address)
+    }
 }
 
 impl Consent {
@@ -22,18 +43,26 @@ impl Consent {
         local: IpAddr,
     ) -> Result<(), DropReason> {
         match &self.lock {
-            Some(lock) if !lock.is_address_of(key, remote) => Err(DropReason::Locked),
+            Some(lock) if !lock.is_address_of(key, remote) || self.reassigned.contains(&remote) => {
+                Err(DropReason::Locked)
+            }
             _ => self.check_local(local),
         }
     }
 
     #[inline]
     fn check_local(&self, local: IpAddr) -> Result<(), DropReason> {
-        match (&self.lock, &self.offered) {
-            (Some(lock), _) if !lock.is_local(local) => Err(DropReason::Locked),
-            (_, Some(offered)) if !offered.is_local(local) => Err(DropReason::NotOffered),
-            _ => Ok(()),
+        for (table, reason) in
+            [(&self.lock, DropReason::Locked), (&self.offered, DropReason::NotOffered)]
+        {
+            let Some(table) = table else { continue };
+            let is_default_route = table.local_prefix_len(local).ok_or(reason)? == 0;
+            // With this reason, the ICMP errors of the network's router still pass. Path MTU discovery needs them.
+            if is_default_route && self.own_networks.has_neighbour(local) {
+                return Err(DropReason::NotOffered);
+            }
         }
+        Ok(())
     }
 
     /// A controller chooses the translations, so the address on the kernel's side needs its own check.

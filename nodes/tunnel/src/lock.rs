@@ -8,6 +8,7 @@ use crate::filter::FastMap;
 use crate::packet::network;
 use cvlan_base::net::internet::non_internet_ranges;
 use ipnet::IpNet;
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::LazyLock;
 
@@ -24,6 +25,7 @@ pub struct Lock {
     /// By prefix length, longest first.
     ipv4: Vec<(u8, FastMap<IpAddr, Holders>)>,
     ipv6: Vec<(u8, FastMap<IpAddr, Holders>)>,
+    keys: BTreeSet<PublicKey>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -40,11 +42,32 @@ impl Lock {
 
     pub fn add_peer(&mut self, key: PublicKey, prefix: IpNet) {
         self.entry(prefix).into_iter().for_each(|it| it.keys.push(key));
+        self.keys.insert(key);
+    }
+
+    pub fn has_key(&self, key: &PublicKey) -> bool {
+        self.keys.contains(key)
     }
 
     /// Returns true if this machine may have the address, or forward to it.
     pub fn is_local(&self, address: IpAddr) -> bool {
-        self.longest_match(address, u8::MAX).is_some_and(|(_, it)| it.is_local)
+        self.local_prefix_len(address).is_some()
+    }
+
+    /// The length of the prefix that makes the address local.
+    pub(crate) fn local_prefix_len(&self, address: IpAddr) -> Option<u8> {
+        self.longest_match(address, u8::MAX).filter(|(_, it)| it.is_local).map(|(length, _)| length)
+    }
+
+    /// Returns true if some key may use the address.
+    pub fn is_remote(&self, address: IpAddr) -> bool {
+        self.longest_match(address, u8::MAX).is_some_and(|(_, it)| !it.keys.is_empty())
+    }
+
+    /// The length and the keys of the longest entry that contains the whole prefix.
+    pub fn routers_of(&self, prefix: IpNet) -> Option<(u8, &[PublicKey])> {
+        let (length, holders) = self.longest_match(prefix.network(), prefix.prefix_len())?;
+        Some((length, &holders.keys))
     }
 
     pub fn is_address_of(&self, key: &PublicKey, address: IpAddr) -> bool {

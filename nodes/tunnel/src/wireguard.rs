@@ -673,6 +673,8 @@ fn plan_addresses<'a>(
     host: &HostNetwork,
 ) -> AddressPlan {
     let addresses = peers.clone().flat_map(|peer| &peer.addresses).chain(&host.former_peers);
+    let addresses =
+        addresses.filter(|it| host.lock.as_ref().is_none_or(|lock| lock.is_remote(**it)));
     let networks = peers.flat_map(|peer| &peer.networks);
     AddressPlan::new(
         own,

@@ -1,7 +1,7 @@
 # shellcheck shell=bash
-# Peers reach a server that has Tailscale's anti-spoofing rule. A rollback leaves Tailscale's chain as it was.
+# Tailscale's anti-spoofing rule drops a server's packets until root exempts them. A rollback leaves Tailscale's chain as it was.
 # From: 0.4.0
-# Entry: 0.5.0 Machines that also run Tailscale
+# Entry: 0.6.0 Machines that also run Tailscale
 create_network --apps
 start_machine laptop
 start_machine web
@@ -14,6 +14,9 @@ fails reaches laptop "$web"
 
 upgrade
 start_machine web
+eventually prints --tailscale-exemption cvlanctl node get web
+fails reaches laptop "$web"
+cli web set --tailscale-exemption
 eventually reaches laptop "$web"
 
 use "$FROM"

@@ -1,54 +1,50 @@
 # shellcheck shell=bash
-# A server's own rule accepts the tunnel before Tailscale's. It keeps deciding, also for a peer with an address of the tailnet.
-# From: 0.4.0
-# Entry: 0.5.0 Machines that also run Tailscale
+# A server keeps the exemption from Tailscale's firewall that it had, whatever its own rules are, also when tailscaled restarts.
+# From: 0.4.0 0.5.0
+# Entry: 0.6.0 Machines that also run Tailscale
+set_firewall() { # HOST RULE-BEFORE-THE-JUMP
+  on "$1" nft "add table ip filter; flush table ip filter
+    add chain ip filter ts-input; add chain ip filter INPUT { type filter hook input priority 0; }
+    add rule ip filter INPUT $2; add rule ip filter INPUT jump ts-input
+    add rule ip filter ts-input iifname != tailscale0 ip saddr 100.64.0.0/10 drop"
+}
+is_open() { eventually reaches laptop "$(address_of "$1")"; }
+is_closed() { eventually prints --tailscale-exemption cli "$1" status && fails reaches laptop "$(address_of "$1")"; }
+
+# The servers enrol with 0.4, so that 0.5 has no reason to rewrite their settings.
 create_network --apps
 start_machine laptop
-start_machine web
-web=$(address_of web)
-on web nft 'add table ip filter; add chain ip filter ts-input; add chain ip filter INPUT { type filter hook input priority 0; }
-  add rule ip filter INPUT iifname "cvlan0" ip protocol icmp accept
-  add rule ip filter INPUT jump ts-input; add rule ip filter ts-input iifname != "tailscale0" ip saddr 100.64.0.0/10 drop'
-on web ip tuntap add tailscale0 mode tun
-on web ip address add 100.101.0.2/32 dev tailscale0
-on web ip link set tailscale0 up
-on web ip route add "$(address_of laptop)" dev tailscale0 table 52
-rules=$(on web nft list table ip filter)
-eventually reaches laptop "$web"
+for host in plain guarded; do
+  use 0.4.0
+  start_machine $host
+  is_open $host
+  use "$FROM"
+  start_machine $host
+  eventually prints 'connected to' cli $host status
+done
+start_machine late
+for host in plain guarded; do eventually reaches late "$(address_of $host)"; done
+set_firewall plain 'tcp dport 80 accept'
+set_firewall guarded 'iifname cvlan0 tcp dport 22 accept'
+[ "$FROM" = 0.4.0 ] || is_open plain
+fails reaches laptop "$(address_of guarded)"
 
 upgrade
-start_machine web
-eventually prints 'Tailscale node' cvlanctl node get web
-eventually reaches laptop "$web"
-[ "$(on web nft list table ip filter)" = "$rules" ]
-
-on web ip route del "$(address_of laptop)" table 52
-eventually prints 'drops the others' cvlanctl node get web
-
-# These rules let the same peer in without accepting the interface.
-laptop=$(address_of laptop)
-on web ip route add "$laptop" dev tailscale0 table 52
-for rule in 'ip saddr 100.64.0.0/10 accept' "ip saddr $laptop return" 'iifname "cvlan0" return' 'ip protocol icmp accept'; do
-  on web nft "flush table ip filter; add rule ip filter INPUT jump ts-input; add rule ip filter ts-input $rule
-    add rule ip filter ts-input iifname != tailscale0 ip saddr 100.64.0.0/10 drop"
-  case $rule in
-    *accept) eventually prints "ip saddr $laptop counter" on web nft list ruleset ;;
-    *) eventually fails prints cvlan-tailscale on web nft list tables ;;
-  esac
-  eventually reaches laptop "$web"
+for _ in upgrade restart; do
+  start_machine plain
+  start_machine guarded
+  eventually prints 'connected to' cli plain status
+  eventually grep 'keeps the behaviour' guarded-cvland.log
+  if [ "$FROM" = 0.4.0 ]; then is_closed plain; else is_open plain; fi
+  is_closed guarded
+  # A restart of tailscaled puts its jump first.
+  set_firewall guarded counter
+  set_firewall plain 'iifname cvlan0 tcp dport 22 accept'
 done
 
-# A partial exemption stays partial in any form: these open only SSH, so pings stay blocked.
-on web ip route del "$laptop" table 52
-on web nft "add chain ip filter ssh-only; add set ip filter admins { type ipv4_addr; elements = { $laptop }; }"
-for rule in 'iifname cvlan0 jump ssh-only' 'ip saddr @admins tcp dport 22 accept' 'iifname != eth0 tcp dport 22 accept'; do
-  use "$FROM"
-  start_machine web
-  on web nft "flush table ip filter; add rule ip filter ssh-only tcp dport 22 accept; add rule ip filter INPUT $rule
-    add rule ip filter INPUT jump ts-input; add rule ip filter ts-input iifname != tailscale0 ip saddr 100.64.0.0/10 drop"
-  eventually fails prints 'drops the others' cvlanctl node get web
-  use new
-  start_machine web
-  eventually prints 'drops the others' cvlanctl node get web
-  fails reaches laptop "$web"
-done
+# The host's own rule still decides first.
+set_firewall guarded 'iifname cvlan0 ip protocol icmp accept'
+is_open guarded
+start_machine new
+set_firewall new counter
+is_open new

@@ -157,6 +157,7 @@ impl CvlandClient<'_> {
             relays,
             controllers: self.shared.controllers.borrow().clone(),
             control_hosts: controllers::hosts(self.shared)?,
+            has_run_0_5: Some(self.shared.has_run_0_5),
             offers: self
                 .shared
                 .preferences

@@ -102,6 +102,8 @@ pub(crate) struct Shared {
     is_down: Cell<bool>,
     lock: RefCell<LockWatch>,
     preferences: watch::Sender<CtrlPreferences>,
+    /// See [`preferences::has_run_0_5`].
+    has_run_0_5: bool,
     /// The data daemon receives all DNS queries of this machine.
     is_dns_complete: Cell<bool>,
     /// Why the hosts file cannot be updated.

@@ -80,14 +80,16 @@ async fn is_operator(shared: &Shared, client: &UnixStream) -> bool {
     peer.uid() == operator.uid && find_user(&operator.name).await == Some(operator.uid)
 }
 
-/// The operator cannot pass that role on, exempt an interface from the access rules, or leave the routes to the controller.
+/// The operator cannot pass that role on, exempt an interface from the access rules or a firewall, or leave the routes to the controller.
 fn is_permitted(request: &Request) -> bool {
     let Request::Query(json) = request else { return false };
     match serde_json::from_str(json) {
         Ok(CtrlRequest::Status | CtrlRequest::Exit(_)) => true,
         Ok(CtrlRequest::Host(HostRequest::Up | HostRequest::Down { .. })) => true,
         Ok(CtrlRequest::Host(HostRequest::Set(change))) => {
-            change.trusted_interfaces.is_none() && change.offered_routes_only.is_none()
+            change.trusted_interfaces.is_none()
+                && change.offered_routes_only.is_none()
+                && change.tailscale_exemption.is_none()
         }
         Ok(CtrlRequest::Set(change)) => change.operator.is_none(),
         Ok(CtrlRequest::Settings | CtrlRequest::Leave | CtrlRequest::AcmeChallenge(_)) | Err(_) => {

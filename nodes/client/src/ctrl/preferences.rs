@@ -3,6 +3,7 @@
 use super::Shared;
 use super::operator::find_user;
 use crate::preferences::{CtrlChange, CtrlPreferences, HostPreferences, HostRequest, Operator};
+use cvlan_base::sync::agent_feature::VOUCH;
 use cvlan_link::local::{Client, LocalError, Reply};
 use cvlan_link::store::{Store, StoreError};
 use ipnet::IpNet;
@@ -23,6 +24,8 @@ struct StoredPreferences {
     offer_variable: Vec<IpNet>,
     /// The node that the machine was then.
     node: Uuid,
+    /// See [`has_run_0_5`].
+    has_run_0_5: bool,
 }
 
 fn read(store: &Store) -> Result<StoredPreferences, StoreError> {
@@ -48,6 +51,17 @@ pub(super) fn load(
         write(store, &stored)?;
     }
     Ok(stored.values)
+}
+
+/// Returns true if the machine ran version 0.5 or later before its last upgrade. The state of `cvland` does not show that.
+/// Call this before the first sync, which replaces the evidence.
+pub(super) fn has_run_0_5(store: &mut Store) -> Result<bool, StoreError> {
+    let mut stored = read(store)?;
+    if store.needs_resync() && stored.has_run_0_5 != store.was_synced_with(VOUCH)? {
+        stored.has_run_0_5 = !stored.has_run_0_5;
+        write(store, &stored)?;
+    }
+    Ok(stored.has_run_0_5)
 }
 
 pub(super) async fn change(shared: &Shared, change: CtrlChange) -> Result<Reply, StoreError> {

@@ -425,6 +425,7 @@ async fn sync_until_removed(
     let (status_tx, status_rx) = mpsc::channel(1);
     let preferences = preferences::load(&mut store, identity.node_id, &settings.offers)?;
     let shared = Shared {
+        has_run_0_5: preferences::has_run_0_5(&mut store)?,
         store: RefCell::new(store),
         queue: Queue::default(),
         live,

@@ -412,6 +412,9 @@ impl Status {
         self.blocks_lan = plane.blocks_lan;
         self.ssh_report = plane.ssh;
         self.public_key = BASE64.encode(plane.public_key);
+        if let Some(lock) = &plane.lock {
+            self.blocked_routes.retain(|it| !lock.ignored_routes.contains(it));
+        }
         self.lock = plane.lock;
         self.forwards = plane.forwards;
         for refusal in plane.warnings.iter().filter(|it| it.code == ROUTE_REFUSED) {

@@ -3,7 +3,7 @@
 use cvlan_base::net::translation::PrefixMap;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use uuid::Uuid;
 
@@ -45,7 +45,7 @@ pub(crate) struct Patch {
 /// Subnet routes and the exit node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Routes {
-    /// Subnets routed through other machines, with at most one router each.
+    /// Subnets routed through other machines, by prefix. `limit_routes` leaves one router for each.
     pub behind: Vec<RemoteSubnet>,
     /// Subnets for which this machine is the router.
     pub forwarded: Vec<Forwarded>,
@@ -81,6 +81,10 @@ pub(crate) struct SavedConsent {
     pub unlisted: BTreeMap<IpNet, IpNet>,
     /// The same for the routes that the machine does not offer.
     pub unoffered: BTreeMap<IpNet, IpNet>,
+    /// The routes of other routers that the lock omits, wholly or partly.
+    pub ignored: BTreeSet<IpNet>,
+    /// The listed prefixes whose current router the lock does not list for them.
+    pub unlisted_routers: BTreeMap<IpNet, Uuid>,
 }
 
 impl SavedConsent {

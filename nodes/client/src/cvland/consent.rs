@@ -1,13 +1,14 @@
 //! Applies the limits that the machine's root has set: the lock, and `--offered-routes-only`.
 //!
-//! The tunnel checks each packet. The routes are limited too, because their NAT and firewall rules also affect packets that
-//! never enter the tunnel.
+//! The tunnel checks each packet. The routes are limited too, because they and their firewall rules also affect packets that
+//! would never enter the tunnel.
 
 use super::config::{Routes, SavedConsent};
 use super::routes::prefix_table;
-use super::{Daemon, networks};
+use super::{Daemon, listed_routes, networks};
 use crate::lock::{LockFile, LockWatch};
-use cvlan_tunnel::{Consent, Lock, Tunnel};
+use cvlan_link::network_map::MapDiff;
+use cvlan_tunnel::{Consent, Lock, PublicKey, Tunnel};
 use ipnet::IpNet;
 use std::path::Path;
 use std::sync::Arc;
@@ -27,6 +28,11 @@ impl<T: Tunnel> Daemon<T> {
 
     pub(super) fn lock(&self) -> Option<&Arc<LockFile>> {
         self.lock_watch.as_ref()?.current()
+    }
+
+    /// A damaged file does not say which addresses are private, so it cannot release any from the tunnel.
+    pub(super) fn intact_lock(&self) -> Option<&Arc<LockFile>> {
+        self.lock().filter(|it| it.error.is_none())
     }
 
     /// Returns true if the file has changed. A tick must follow then.
@@ -57,25 +63,25 @@ impl<T: Tunnel> Daemon<T> {
         if let Err(error) = self.set_routes(routes, now).await {
             tracing::warn!("{error}");
         }
+        self.update_stack(&MapDiff::default(), &self.routes);
     }
 
     /// A refused route counts as absent, so it does not displace the routes of other routers either.
     pub(super) fn routes_of_map(&self, exit: Option<Uuid>) -> Routes {
-        let map = self.map.read();
-        let mut routes = self.limit_routes(networks::routes(&map, exit));
+        let mut routes = self.limit_forwarding(networks::routes(&self.map.read(), exit));
         let SavedConsent { unlisted, unoffered, .. } = &routes.consent;
         let refused = Vec::from_iter(unlisted.keys().chain(unoffered.keys()).copied());
         if !refused.is_empty() {
             routes = Routes {
                 consent: routes.consent,
-                ..networks::routes_without(&map, exit, &refused)
+                ..networks::routes_without(&self.map.read(), exit, &refused)
             };
         }
         networks::keep_exit_dns(&mut routes, &self.routes);
-        routes
+        self.limit_routes(routes)
     }
 
-    /// Call this after a change of the lock, the routes or the machine's addresses.
+    /// Call this after a change of the lock, the network map or the machine's networks.
     pub(super) fn share_consent(&mut self) {
         let own = self.config.iter().flat_map(|it| &it.addresses).map(|it| IpNet::from(it.addr()));
         let subnets = self.routes.local_subnets().map(|it| it.network);
@@ -84,12 +90,37 @@ impl<T: Tunnel> Daemon<T> {
         let offered =
             is_limited.then(|| Arc::new(local_table(own.chain(subnets).chain(published))));
         let lock = self.lock().map(|it| it.table.clone());
-        self.tunnel.set_consent(Consent { lock, offered });
+        let reassigned = self.lock().map(|it| it.reassigned_addresses(&self.map.read()));
+        self.ssh.set_lock(lock.clone());
+        self.tunnel.set_consent(Consent {
+            lock,
+            offered,
+            own_networks: self.own_networks.clone(),
+            reassigned: Arc::new(reassigned.unwrap_or_default()),
+        });
         self.stack.iter().for_each(|stack| stack.set_lock_file(self.lock().cloned()));
     }
 
-    /// Removes the forwarded routes that root has not allowed.
-    pub(super) fn limit_routes(&self, mut routes: Routes) -> Routes {
+    /// Removes the routes that root has not allowed.
+    pub(super) fn limit_routes(&self, routes: Routes) -> Routes {
+        let mut routes = self.limit_forwarding(routes);
+        if let Some(lock) = self.intact_lock() {
+            listed_routes::narrow(&mut routes, lock, |id| self.key_of(id));
+        } else if self.lock().is_some() {
+            routes.behind.clone_from(&self.routes.behind);
+            routes.rejected.clone_from(&self.routes.rejected);
+        }
+        routes.behind.dedup_by_key(|it| it.network);
+        routes
+    }
+
+    /// The state of an older version has the peers, but no map.
+    fn key_of(&self, node: Uuid) -> Option<PublicKey> {
+        let in_map = self.map.read().peer(&node).map(|it| it.public_key);
+        in_map.or_else(|| Some(self.config.as_ref()?.peers.get(&node)?.public_key))
+    }
+
+    fn limit_forwarding(&self, mut routes: Routes) -> Routes {
         let offers = self.preferences.values.offered_routes_only.then(|| self.offers.clone());
         let offered = offers.as_ref().map(|it| local_table(it.iter().copied()));
         let is_listed = |prefix| self.lock().is_none_or(|it| it.allows_route(prefix));

@@ -1,10 +1,11 @@
 //! Reports what the lock admits, and what the machine forwards for whom.
 
 use super::Daemon;
-use crate::lock::{FILE, abbreviate};
+use crate::lock::{Admission, FILE, abbreviate};
 use cvlan_base::fault::{LOCK_DAMAGED, LOCK_MISMATCH, ROUTE_REFUSED};
 use cvlan_link::local::{Dropped, ForwardedRoute, LockStatus, Warning};
 use cvlan_proto::v1;
+use cvlan_system::interfaces::is_ipv6_off;
 use cvlan_tunnel::{Tunnel, uptime_ms};
 use ipnet::IpNet;
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,50 +17,50 @@ const REPORTED_NODES_MAX: usize = 64;
 const ROUTES_MAX: usize = 32;
 const USERS_MAX: usize = 100;
 
-/// The lock's verdicts on the peers of the network map.
-#[derive(Default)]
-pub(super) struct Admission {
-    admitted: Vec<Uuid>,
-    refused: Vec<Uuid>,
-    /// The refused nodes whose names are in the file.
-    mismatched: Vec<String>,
-}
-
 impl<T: Tunnel> Daemon<T> {
     /// The saved map lacks keys, so there are no verdicts before the first configuration.
     pub(super) fn update_admission(&mut self) {
         let is_due = self.admission.is_none() && self.was_configured;
         let Some(lock) = self.lock().filter(|_| is_due).cloned() else { return };
         let map = self.map.read();
-        let is_listed = map.own_addresses().first().is_none_or(|it| lock.table.is_local(it.addr()));
-        let mut admission = Admission::default();
-        admission
-            .mismatched
-            .extend((!is_listed).then(|| "this machine (the line `self`)".to_owned()));
-        for peer in map.peers() {
-            let is_admitted = lock.admits(&map, peer);
-            match is_admitted && is_listed {
-                true => admission.admitted.push(peer.id),
-                false => admission.refused.push(peer.id),
-            }
-            if !is_admitted && lock.peers.contains_key(&peer.name) {
-                admission.mismatched.push(peer.name.clone());
-            }
+        let mut own = Vec::from_iter(map.own_addresses().iter().map(IpNet::addr));
+        own.retain(|it| it.is_ipv4() || !is_ipv6_off(&self.ifname));
+        let mut admission = Admission::new(&lock, &map, &own);
+
+        let displaced = self.routes.consent.unlisted_routers.iter();
+        let displaced = displaced.filter(|_| self.preferences.values.accept_routes);
+        let mut unlisted =
+            Vec::from_iter(displaced.filter_map(|(it, id)| Some((it, map.peer(id)?))));
+        if let Some(exit) = self.routes.exit.as_ref().and_then(|it| map.peer(&it.router)) {
+            let routes =
+                exit.default_routes.iter().filter(|it| !lock.lists(&exit.public_key, **it));
+            unlisted.extend(routes.map(|it| (it, exit)));
+        }
+        for (prefix, router) in unlisted {
+            admission.add_mismatch(&router.name, format!("the router of {prefix}"));
         }
         self.admission = Some(admission);
     }
 
     pub(super) fn lock_report(&self) -> v1::LockReport {
         let unknown = Admission::default();
-        let Admission { admitted, refused, .. } = self.admission.as_ref().unwrap_or(&unknown);
+        let Admission { admitted, ipv4_only, refused, .. } =
+            self.admission.as_ref().unwrap_or(&unknown);
         let ids = |all: &[Uuid]| all.iter().take(REPORTED_NODES_MAX).map(Uuid::to_string).collect();
+        let routed = self.routes.behind.iter().filter(|_| self.lock().is_some());
+        let limits = v1::AddressLimits {
+            ipv4_only: ids(ipv4_only),
+            routed_count: routed.clone().count() as u32,
+            routed: texts(routed.map(|it| it.network).take(REPORTED_NODES_MAX)),
+            closed_networks: texts(self.closed_networks().take(REPORTED_NODES_MAX)),
+        };
         v1::LockReport {
             locked: self.lock().is_some(),
             admitted: ids(admitted),
             refused: ids(refused),
             admitted_count: admitted.len() as u32,
             refused_count: refused.len() as u32,
-            limits: None,
+            limits: Some(limits),
         }
     }
 
@@ -69,9 +70,11 @@ impl<T: Tunnel> Daemon<T> {
             peers: lock.peers.len() as u64,
             sha256: lock.sha256.clone(),
             error: lock.error.clone(),
+            is_compared: self.admission.is_some(),
             ..LockStatus::default()
         };
         if has_peers {
+            status.ignored_routes = texts(self.routes.consent.ignored.iter().copied());
             status
                 .refused
                 .extend(self.admission.iter().flat_map(|it| &it.refused).map(Uuid::to_string));
@@ -103,7 +106,10 @@ impl<T: Tunnel> Daemon<T> {
             self.tunnel.retain_users(route, &mut users);
             let nodes =
                 users.iter().take(USERS_MAX).filter_map(|it| names.get(it).copied()).cloned();
+            let own_networks = texts(self.own_networks_in(route).take(ROUTES_MAX));
             ForwardedRoute {
+                opens_own_networks: self.exit_opens_own_networks() && !own_networks.is_empty(),
+                own_networks,
                 prefix: route.to_string(),
                 nodes: nodes.collect(),
                 node_count: users.len() as u64,
@@ -123,16 +129,8 @@ impl<T: Tunnel> Daemon<T> {
             )];
         }
         let mut warnings = Vec::new();
-        if let Some(names) =
-            self.admission.as_ref().map(|it| &it.mismatched).filter(|it| !it.is_empty())
-        {
-            let detail = format!(
-                "{FILE} and the controller disagree on the key or address of {}; run `cvlancli \
-                 lock line` on each such peer, and compare its output with the file",
-                abbreviate(names, names.len())
-            );
-            warnings.push(warning(LOCK_MISMATCH, detail));
-        }
+        let mismatches = self.admission.as_ref().and_then(Admission::describe_mismatches);
+        warnings.extend(mismatches.map(|detail| warning(LOCK_MISMATCH, detail)));
 
         let list = |all: BTreeSet<&IpNet>| Vec::from_iter(all.iter().map(ToString::to_string));
         let consent = &self.routes.consent;
@@ -154,4 +152,8 @@ impl<T: Tunnel> Daemon<T> {
         }
         warnings
     }
+}
+
+fn texts(prefixes: impl Iterator<Item = IpNet>) -> Vec<String> {
+    prefixes.map(|it| it.to_string()).collect()
 }

@@ -19,9 +19,11 @@ mod host_firewall;
 mod host_guard;
 mod isolation;
 mod known_networks;
+mod listed_routes;
 mod name_guard;
 mod networks;
 mod overlap;
+mod own_networks;
 mod preference_file;
 mod proof;
 mod relay;
@@ -37,7 +39,7 @@ mod translation;
 mod user_control;
 pub mod watchdog;
 
-use crate::lock::LockWatch;
+use crate::lock::{Admission, LockWatch};
 use crate::userspace::Stack;
 use cvlan_link::local::{self, Reply, Request, Warning};
 use cvlan_link::network_map::{MapDiff, SharedMap};
@@ -113,7 +115,7 @@ pub struct Daemon<T> {
     offers: Vec<IpNet>,
     lock_watch: Option<LockWatch>,
     /// `None` after a change of the lock or the map, until the next status request.
-    admission: Option<consent_status::Admission>,
+    admission: Option<Admission>,
     /// Until the first configuration since the start, it has only what the filter and DNS need.
     map: SharedMap,
     access: AccessTable,
@@ -128,6 +130,7 @@ pub struct Daemon<T> {
     counters: Option<CounterRequests>,
     /// The host's network, not including the controllers' addresses.
     host_network: HostNetwork,
+    own_networks: Arc<tunnel::OwnNetworks>,
     preferences: SavedPreferences,
     preference_file: PreferenceFile,
     down_until: Option<user_control::Deadline>,
@@ -243,6 +246,7 @@ impl<T: Tunnel> Daemon<T> {
             forwarding_warnings: watch::channel(Vec::new()).1,
             counters: None,
             host_network: HostNetwork::default(),
+            own_networks: Arc::default(),
             preferences: preference_file.saved.clone().unwrap_or_default(),
             preference_file,
             down_until: None,
@@ -360,7 +364,11 @@ impl<T: Tunnel> Daemon<T> {
             names,
             control_hosts,
             offers,
+            has_run_0_5,
         } = config;
+        if let Some(has_run_0_5) = has_run_0_5 {
+            self.inherit_exemption(has_run_0_5).await;
+        }
         // The first configuration after startup must be a full one, because the saved state lacks
         // some peer data.
         if base.as_ref().is_some_and(|base| !self.was_configured || !self.is_running(base)) {
@@ -388,6 +396,9 @@ impl<T: Tunnel> Daemon<T> {
             self.ssh.invalidate();
         }
         self.update_filter();
+        if self.lock().is_some() {
+            self.share_consent();
+        }
         let routes = self.routes_of_map(exit);
         self.update_stack(&diff, &routes);
         let addresses = self.map.read().own_addresses();
@@ -464,6 +475,8 @@ impl<T: Tunnel> Daemon<T> {
     /// endpoint of a peer is tried first.
     pub fn set_host_network(&mut self, host_network: HostNetwork) {
         self.host_network = host_network;
+        // IPv6 may have been turned on or off.
+        self.admission = None;
         match cvlan_system::interfaces::host_addresses() {
             Ok(addresses) => self.access.set_host_addresses(addresses),
             Err(error) => tracing::warn!(
@@ -481,6 +494,7 @@ impl<T: Tunnel> Daemon<T> {
         self.remove_own_name_server(&mut host_network);
         host_network.exit = self.routes.exit.is_some();
         host_network.former_peers.clone_from(&self.routes.former_peers);
+        host_network.lock = self.intact_lock().map(|it| it.table.clone());
         self.apply_preferences(&mut host_network);
         self.tunnel.host_network_set(host_network);
     }
@@ -689,6 +703,7 @@ impl<T: Tunnel> Daemon<T> {
         self.relays = None;
         // The next CVLAN has other routers.
         self.preferences.values.known_networks.retain(|known| known.is_trusted);
+        self.preferences.prepare_enrolment();
         self.bring_up();
         self.routes = Routes::default();
         self.tunnel.prefixes_set(prefix_table(&self.routes));

@@ -6,7 +6,7 @@ use cvlan_link::network_map::NetworkMap;
 use cvlan_link::networks::{is_internet, parse, rejected};
 use cvlan_proto::v1;
 use ipnet::IpNet;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use uuid::Uuid;
 
 /// Computes the routes, given the selected exit node `chosen`. A subnet that this machine routes
@@ -32,11 +32,11 @@ fn routes_of(map: &NetworkMap, own: &v1::Self_, chosen: Option<Uuid>) -> Routes 
     let forwarded = forwarded(own);
     let own_subnets = || forwarded.iter().map(|own| own.network).filter(|own| !is_internet(own));
     let is_own = |network: &IpNet| own_subnets().any(|own| own.contains(network));
-    let (mut routers, mut routed) = (BTreeMap::new(), BTreeSet::new());
+    let (mut routers, mut routed) = (BTreeSet::new(), BTreeSet::new());
     for router in map.subnet_routers() {
         routed.extend(router.subnets.iter().copied());
         for network in router.subnets.iter().filter(|network| !is_own(network)) {
-            routers.entry(*network).or_insert(router.id);
+            routers.insert((*network, router.id));
         }
     }
     let behind = routers.into_iter().map(|(network, router)| RemoteSubnet { network, router });

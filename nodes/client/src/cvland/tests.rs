@@ -603,3 +603,25 @@ async fn down_works_on_a_full_disk_and_is_saved_once_there_is_space() {
     first.tick(now).await;
     assert!(first.save_warning().is_none() && daemon(dir.path(), &fake).is_down());
 }
+
+#[tokio::test]
+async fn a_new_enrolment_replaces_inherited_settings_but_not_those_of_root() {
+    let dir = tempfile::tempdir().unwrap();
+    let fake = Fake::default();
+    daemon(dir.path(), &fake).handle(config("a.1", vec![]), Instant::now()).await;
+    std::fs::write(dir.path().join("preferences.json"), "{}").unwrap();
+    let turn_off = Request::Query(r#"{"Set": {"tailscale_exemption": false}}"#.to_owned());
+    for (request, opens_own_networks, is_exempt) in [
+        (config("a.2", vec![]), true, false),
+        (Request::Down(()), false, true),
+        (config("b.1", vec![]), false, true),
+        (turn_off, false, false),
+        (Request::Down(()), false, false),
+    ] {
+        let mut daemon = daemon(dir.path(), &fake);
+        daemon.load_preferences(dir.path(), Variables::default());
+        daemon.handle(request, Instant::now()).await;
+        assert_eq!(daemon.exit_opens_own_networks(), opens_own_networks);
+        assert_eq!(daemon.preferences.values.tailscale_exemption, is_exempt);
+    }
+}

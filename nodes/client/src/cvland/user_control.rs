@@ -5,7 +5,7 @@
 
 use super::Daemon;
 use super::fail_closed::read_proofs;
-use super::preference_file::Variables;
+use super::preference_file::{Author, Variables};
 use super::saved_names::has_names;
 use crate::preferences::{HostChange, HostRequest};
 use cvlan_link::local::{Reply, UserDown};
@@ -46,6 +46,12 @@ impl<T: Tunnel> Daemon<T> {
                     self.preferences.values.docker_short_names = true;
                     self.preferences.has_inherited_short_names = true;
                 }
+            }
+        }
+        if self.preferences.exit_opens_own_networks.is_none() {
+            match self.config {
+                Some(_) => self.preferences.exit_opens_own_networks = Some(true),
+                None => self.preferences.prepare_enrolment(),
             }
         }
         // The loss of the settings must not open the owner's network.
@@ -152,6 +158,10 @@ impl<T: Tunnel> Daemon<T> {
             tracing::info!(?values, "a user has changed the settings");
             self.preferences.values = values;
             self.update_host_network();
+        }
+        if let Some(is_on) = change.tailscale_exemption {
+            tracing::info!(is_on, "root has set the exemption from Tailscale's firewall");
+            self.preferences.set_exemption(is_on, Author::Root);
         }
         if change.offered_routes_only.is_some() {
             self.apply_consent(now).await;

@@ -7,9 +7,11 @@
 //! ```
 //! Each program reads the file itself. No setting names another path, so all of them agree.
 
+mod admission;
 mod syntax;
 mod watch;
 
+pub use admission::Admission;
 pub use syntax::{LockFile, PeerLine, format_prefixes};
 pub use watch::{LockWatch, POLL_INTERVAL};
 

@@ -5,21 +5,27 @@
 //!  name db
 //!  self 10.64.0.3 192.168.7.0/24
 //!  web  KEY 10.64.0.2               # a comment
+//!  phone KEY 10.64.0.9 #node=ID     # a device; version 0.5 takes its id for a comment
 //! ```
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use cvlan_base::name::name_check;
+use cvlan_base::net::internet::non_internet_ranges;
 use cvlan_link::network_map::{MapPeer, NetworkMap, PeerKind};
 use cvlan_system::name_table::is_hosts_name;
 use cvlan_tunnel::{Lock, PublicKey};
 use ipnet::IpNet;
 use sha2::{Digest, Sha256};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::IpAddr;
 use std::sync::Arc;
+use uuid::Uuid;
+
+/// Precedes the id of the only node that may have a line's addresses.
+const NODE_MARK: &str = "#node=";
 
 /// A damaged file has an error and no entries.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -27,6 +33,10 @@ pub struct LockFile {
     pub table: Arc<Lock>,
     /// The prefixes of each peer, by its name.
     pub peers: BTreeMap<String, Vec<IpNet>>,
+    /// The keys of each prefix in a peer's line.
+    remote: BTreeMap<IpNet, Vec<PublicKey>>,
+    /// All devices share their gateway's key, so only the node's id tells a listed device from the next one at its address.
+    devices: BTreeMap<IpAddr, Uuid>,
     own: Vec<IpNet>,
     own_name: Option<String>,
     zone: Option<String>,
@@ -39,6 +49,7 @@ pub struct PeerLine {
     pub name: String,
     pub key: PublicKey,
     pub prefixes: Vec<IpNet>,
+    pub device: Option<Uuid>,
 }
 
 impl LockFile {
@@ -82,8 +93,12 @@ impl LockFile {
                 self.own.extend(prefixes);
             }
             _ => {
-                let PeerLine { name, key, prefixes } = PeerLine::parse(line)?;
-                prefixes.iter().for_each(|it| table.add_peer(key, *it));
+                let PeerLine { name, key, prefixes, device } = PeerLine::parse(line)?;
+                for prefix in &prefixes {
+                    table.add_peer(key, *prefix);
+                    self.remote.entry(*prefix).or_default().push(key);
+                }
+                self.devices.extend(host_addresses(&prefixes).filter_map(|it| Some((it, device?))));
                 self.peers.entry(name).or_default().extend(prefixes);
             }
         }
@@ -92,8 +107,51 @@ impl LockFile {
 
     /// Returns true if the file lists the peer's first address for the key that carries its packets.
     pub fn admits(&self, map: &NetworkMap, peer: &MapPeer) -> bool {
-        let found = carrier_key(map, peer).zip(peer.addresses.first());
-        found.is_some_and(|(key, address)| self.table.is_address_of(&key, *address))
+        peer.addresses.first().is_some_and(|address| self.admits_at(map, peer, *address))
+    }
+
+    pub fn admits_at(&self, map: &NetworkMap, peer: &MapPeer, address: IpAddr) -> bool {
+        carrier_key(map, peer).is_some_and(|key| self.table.is_address_of(&key, address))
+            && self.devices.get(&address).is_none_or(|id| *id == peer.id)
+    }
+
+    /// Returns true if a line is about this peer, even if its key or addresses are outdated. The gateway's key may stand
+    /// only for its devices.
+    pub fn mentions(&self, map: &NetworkMap, peer: &MapPeer) -> bool {
+        self.peers.contains_key(&peer.name)
+            || (peer.kind == PeerKind::Direct && self.table.has_key(&peer.public_key))
+            || peer
+                .addresses
+                .iter()
+                .any(|it| self.devices.contains_key(it) || self.admits_at(map, peer, *it))
+    }
+
+    /// The addresses of listed devices that belong to other nodes.
+    pub fn reassigned_addresses(&self, map: &NetworkMap) -> BTreeSet<IpAddr> {
+        let devices = self.devices.iter();
+        let taken = devices.filter(|(at, id)| map.peer_at(**at).is_some_and(|it| it.id != **id));
+        taken.map(|(address, _)| *address).collect()
+    }
+
+    /// The parts of a prefix that the file lists for this key, or without one for any peer. A wider part comes first.
+    pub fn listed_parts(&self, prefix: IpNet, key: Option<&PublicKey>) -> Vec<IpNet> {
+        let is_listed = |keys: &[PublicKey]| key.map_or(!keys.is_empty(), |key| keys.contains(key));
+        let mut parts = match self.table.routers_of(prefix) {
+            Some((length, keys)) if length > 0 && is_listed(keys) => return vec![prefix],
+            // An exit node's line says nothing about the subnets of other routers.
+            Some((0, keys)) if key.is_some() && is_listed(keys) => {
+                public_parts(prefix, &non_internet_ranges())
+            }
+            _ => Vec::new(),
+        };
+        let inside = self.remote.range(prefix..).take_while(|(part, _)| prefix.contains(*part));
+        parts.extend(inside.filter(|(_, keys)| is_listed(keys)).map(|(part, _)| *part));
+        parts
+    }
+
+    /// Returns true if a line has exactly this prefix for the key.
+    pub fn lists(&self, key: &PublicKey, prefix: IpNet) -> bool {
+        self.remote.get(&prefix).is_some_and(|keys| keys.contains(key))
     }
 
     /// A route to the machine's own address could give that address to a host behind it.
@@ -133,7 +191,15 @@ impl PeerLine {
         let key = parse_key(key).with_context(|| {
             format!("{name} needs a WireGuard key of 44 characters after its name")
         })?;
-        Ok(Self { name, key, prefixes: parse_prefixes(addresses)? })
+        Ok(Self { name, key, prefixes: parse_prefixes(addresses)?, device: parse_device(line) })
+    }
+
+    /// Ties the line to the device of its name, if that device has one of its addresses.
+    pub fn with_device_of(self, map: &NetworkMap) -> Self {
+        let device = host_addresses(&self.prefixes)
+            .filter_map(|it| map.peer_at(it))
+            .find(|it| it.kind == PeerKind::Device && it.name == self.name);
+        Self { device: self.device.or(device.map(|it| it.id)), ..self }
     }
 
     /// The peer with its subnets, as the controller describes it.
@@ -141,13 +207,15 @@ impl PeerLine {
         let name = parse_name(&peer.name)?;
         let key = carrier_key(map, peer).with_context(|| format!("{name} has no gateway"))?;
         let addresses = peer.addresses.iter().copied().map(IpNet::from);
-        Ok(Self { name, key, prefixes: addresses.chain(peer.subnets.iter().copied()).collect() })
+        let prefixes = addresses.chain(peer.subnets.iter().copied()).collect();
+        Ok(Self { name, key, prefixes, device: (peer.kind == PeerKind::Device).then_some(peer.id) })
     }
 }
 
 impl fmt::Display for PeerLine {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} {} {}", self.name, BASE64.encode(self.key), format_prefixes(&self.prefixes))
+        write!(f, "{} {} {}", self.name, BASE64.encode(self.key), format_prefixes(&self.prefixes))?;
+        self.device.map_or(Ok(()), |id| write!(f, " {NODE_MARK}{id}"))
     }
 }
 
@@ -158,6 +226,17 @@ pub fn format_prefixes(prefixes: &[IpNet]) -> String {
 
 fn carrier_key(map: &NetworkMap, peer: &MapPeer) -> Option<PublicKey> {
     Some(if peer.kind == PeerKind::Device { map.gateway()?.public_key } else { peer.public_key })
+}
+
+fn public_parts(prefix: IpNet, private: &[IpNet]) -> Vec<IpNet> {
+    if private.iter().any(|it| it.contains(&prefix)) {
+        return Vec::new();
+    }
+    if !private.iter().any(|it| prefix.contains(it)) {
+        return vec![prefix];
+    }
+    let halves = prefix.subnets(prefix.prefix_len() + 1).into_iter().flatten();
+    halves.flat_map(|half| public_parts(half, private)).collect()
 }
 
 fn is_host(prefix: &IpNet) -> bool {
@@ -173,6 +252,12 @@ fn host_addresses(prefixes: &[IpNet]) -> impl Iterator<Item = IpAddr> {
 fn words(line: &str) -> Vec<&str> {
     let content = line.split('#').next().unwrap_or_default();
     content.split(|c: char| c.is_whitespace() || c == ',').filter(|it| !it.is_empty()).collect()
+}
+
+/// Any other comment stays a comment, as it was for version 0.5.
+fn parse_device(line: &str) -> Option<Uuid> {
+    let comment = line.get(line.find('#')?..)?;
+    words(comment.strip_prefix(NODE_MARK)?).first()?.parse().ok()
 }
 
 fn parse_name(word: &str) -> Result<String> {

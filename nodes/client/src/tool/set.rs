@@ -47,6 +47,10 @@ pub struct Set {
     /// administrator can route any prefix through this machine. Needs root
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true", value_parser = BoolishValueParser::new(), hide_possible_values = true)]
     offered_routes_only: Option<bool>,
+    /// Exempt the CVLAN's packets from Tailscale's firewall rule that drops 100.64.0.0/10. The access rules and the rest of
+    /// the host's firewall still apply. Needs root
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true", value_parser = BoolishValueParser::new(), hide_possible_values = true)]
+    tailscale_exemption: Option<bool>,
     /// Resolve short names also for containers on Docker's user-defined networks
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true", value_parser = BoolishValueParser::new(), hide_possible_values = true)]
     docker_short_names: Option<bool>,
@@ -79,6 +83,7 @@ pub async fn run(daemon: &DaemonLocation, flags: Set, format: Format) -> Result<
         accept_routes: flags.accept_routes,
         accept_dns: flags.accept_dns,
         offered_routes_only: flags.offered_routes_only,
+        tailscale_exemption: flags.tailscale_exemption,
         overlap: flags.overlap,
         exit_lan_access: flags.exit_lan_access,
         docker_short_names: flags.docker_short_names,
@@ -147,6 +152,7 @@ fn text(Preferences { host, ctrl }: &Preferences) -> String {
         rows.push(("offer-routes", list(ctrl.offer_routes.iter().map(IpNet::to_string).collect())));
         rows.push(("operator", list(ctrl.operator.iter().map(|it| it.name.clone()).collect())));
     }
+    rows.push(("tailscale-exemption", host.tailscale_exemption.to_string()));
     for known in &host.known_networks {
         let source = if known.is_trusted {
             "trusted by a user"

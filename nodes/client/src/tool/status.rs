@@ -21,6 +21,9 @@ pub fn show(status: &Status, verbose: bool, format: Format) -> anyhow::Result<()
     }
 }
 
+const EXIT_REMEDY: &str = "to close it, run `sudo cvlancli set --offered-routes-only --offer-routes \
+    PREFIXES` with all of this machine's routes";
+
 fn flow_logs_summary(status: &Status) -> Option<&'static str> {
     match FlowLogs::parse(status.flow_logs.as_deref()?)? {
         FlowLogs::Off => None,
@@ -55,9 +58,27 @@ fn text(status: &Status, verbose: bool) -> String {
             count => abbreviate(&route.nodes, count as usize),
         };
         line("forwards", &format!("{} for {nodes}", route.prefix));
+        let networks = abbreviate(&route.own_networks, route.own_networks.len());
+        if route.opens_own_networks {
+            line("exit opens", &format!("this machine's own network {networks}; {EXIT_REMEDY}"));
+        } else if !networks.is_empty() {
+            line(
+                "exit omits",
+                &format!("this machine's own network {networks}, which needs a subnet route"),
+            );
+        }
     }
     if let Some(summary) = super::lock::summary(status) {
         line("lock", &summary);
+    }
+    if let Some(routes) =
+        status.lock.as_ref().map(|it| &it.ignored_routes).filter(|it| !it.is_empty())
+    {
+        let routes = abbreviate(routes, routes.len());
+        line(
+            "ignored",
+            &format!("the route to {routes}, except for the addresses that the lock lists"),
+        );
     }
     let controller = match (status.running, status.connected) {
         (false, _) => "cvlan-ctrl is not running: no updates are received".to_owned(),

@@ -7,6 +7,7 @@
 use crate::dns_kit::{has_clients, set_name_servers, sysctl, wait_for_address};
 use crate::namespaces::{Netns, ip, tool, wait_for};
 use crate::rules::{connect, serve_echo};
+use crate::user_control::set;
 use crate::{Controller, Machine, filter, net, program, wire};
 use cvlan_testkit::{Tailscale, TailscaleRelease, skip, until_blocking};
 
@@ -145,6 +146,12 @@ impl Lab<'_> {
 #[test]
 fn both_networks_work_and_keep_their_addresses_apart() {
     with_lab(|lab| {
+        set(&lab.agent, "--tailscale-exemption=false");
+        lab.wait_for_conflict("--tailscale-exemption");
+        let server = lab.cvlan.address("server");
+        lab.wait_for_drop("iifname != \"tailscale0", || lab.laptop.netns.pings(&server));
+        set(&lab.agent, "--tailscale-exemption");
+
         // Other software marks packets too.
         filter(
             lab.agent.netns,
@@ -167,7 +174,6 @@ fn both_networks_work_and_keep_their_addresses_apart() {
         let shared = lab.old.address();
         lab.cvlan.ctl(&format!("-t acme node update laptop --address {shared}"));
         lab.wait_for_conflict("--address");
-        let server = lab.cvlan.address("server");
         lab.wait_for_drop("iifname != \"tailscale0", || lab.laptop.netns.pings(&server));
         assert!(!lab.agent.netns.pings(&shared));
 

@@ -81,7 +81,7 @@ fn probes(is_inbound: bool, key: usize) -> Vec<Packet> {
 }
 
 /// With three equal arguments, the entry agrees with the lock.
-fn peer(node: usize, key: usize, host: usize) -> v1::Peer {
+pub(super) fn peer(node: usize, key: usize, host: usize) -> v1::Peer {
     v1::Peer {
         node_id: Uuid::from_bytes([node as u8 + 1; 16]).to_string(),
         name: NAMES[node].into(),
@@ -93,7 +93,7 @@ fn peer(node: usize, key: usize, host: usize) -> v1::Peer {
     }
 }
 
-fn own([ipv4, ipv6]: [u8; 2]) -> v1::Self_ {
+pub(super) fn own([ipv4, ipv6]: [u8; 2]) -> v1::Self_ {
     let addresses = vec![format!("10.77.0.{ipv4}/24"), format!("fd77::{ipv6}/64")];
     v1::Self_ {
         addresses,
@@ -104,7 +104,7 @@ fn own([ipv4, ipv6]: [u8; 2]) -> v1::Self_ {
     }
 }
 
-fn pick<T: Copy>(rng: &mut Rng, values: &[T]) -> T {
+pub(super) fn pick<T: Copy>(rng: &mut Rng, values: &[T]) -> T {
     *rng.pick(values.iter()).unwrap()
 }
 
@@ -224,8 +224,8 @@ impl<'a> Trial<'a> {
         assert_eq!(self.machine.request(Request::Configure(Box::new(map))), Reply::Done(()));
     }
 
-    /// The packets between this machine and its peers that both the map and the lock allow.
-    fn required(&self) -> BTreeSet<Packet> {
+    /// The packets between this machine and its peers that the map allows.
+    fn in_map(&self) -> BTreeSet<Packet> {
         let own = &self.map.own.as_ref().unwrap().addresses;
         let gateway = self.map.peers.iter().find(|it| it.name == NAMES[GATEWAY]);
         let mut required = BTreeSet::new();
@@ -246,18 +246,19 @@ impl<'a> Trial<'a> {
             }
         }
         required.retain(|it| self.round < FIRST_AMBIGUOUS_ROUND || it.key == ANCHOR);
-        required.retain(|it| !self.mode.is_locked || is_listed(it));
         required
     }
 
-    /// Repeats all probes until the required ones have passed.
+    /// Repeats all probes until those of the map have passed, or have been refused if their key is listed.
     fn probe(&mut self) {
         let Self { round, mode, .. } = *self;
         wait_for("each key has a session", || {
             let peers = daemon_status(&self.machine).peers;
             round >= FIRST_AMBIGUOUS_ROUND || peers.iter().all(|it| it.handshake_age_ms.is_some())
         });
-        let mut missing = self.required();
+        let (mut missing, mut hanging): (BTreeSet<_>, BTreeSet<_>) =
+            self.in_map().into_iter().partition(|it| !mode.is_locked || is_listed(it));
+        hanging.retain(|it| it.is_inbound && it.key != STRANGER);
         let mut clients = Vec::new();
         let mut polls = 0;
         until_blocking(&format!("round {round} with {:?}", self.map), || {
@@ -280,7 +281,13 @@ impl<'a> Trial<'a> {
                 missing.retain(|it| *it != packet || sent_in != Some(round));
             }
             self.published_connections += self.peers.take_published_connections();
-            if missing.is_empty() { Ok(()) } else { Err(format!("{missing:?} have not passed")) }
+            let resets = std::mem::take(&mut *self.peers.resets.lock());
+            assert!(!mode.is_locked || resets.iter().all(|(it, _)| it.key != STRANGER));
+            hanging.retain(|it| !resets.contains(&(*it, Some(round))));
+            match missing.is_empty() && hanging.is_empty() {
+                true => Ok(()),
+                false => Err(format!("{missing:?} have not passed, and {hanging:?} got no reset")),
+            }
         });
         self.round += 1;
     }
@@ -370,5 +377,37 @@ fn a_listed_gateway_does_not_inherit_the_address_of_a_removed_peer() {
         }
         let as_web = |it: &Packet| it.key == GATEWAY && it.remote == address("10.77.0.10");
         assert_eq!(trial.passed.iter().any(as_web), !is_locked);
+    }
+}
+
+#[test]
+fn the_next_device_at_a_listed_address_is_refused() {
+    let Some(net) = net() else { return };
+    let [host] = hosts(&net);
+    let [phone, guest] =
+        [WEB, STRANGER].map(|it| v1::Peer { behind_gateway: Some(true), ..peer(it, it, WEB) });
+    let mut gateway = peer(GATEWAY, GATEWAY, GATEWAY);
+    gateway.routes = Some(vec!["10.77.0.0/24".to_owned()].into());
+    let key = BASE64.encode(public_key(GATEWAY));
+    let text = format!("self 10.77.0.100\nphone {key} 10.77.0.10 #node={}", phone.node_id);
+    write_lock(&host, &text, 0o644);
+    let mut trial = Trial::start(&net, &host, Mode { is_locked: false, is_userspace: false });
+
+    let [remote, local] = ["10.77.0.10", "10.77.0.100"].map(address);
+    let packet = Packet { is_inbound: true, key: GATEWAY, remote, local };
+    for (device, is_admitted) in [(phone.clone(), true), (guest, false), (phone, true)] {
+        let round = trial.round;
+        let peers = vec![gateway.clone(), device];
+        trial.send(Config { own: Some(own([100, 100])), peers, ..Config::default() }, round > 0);
+        // The reset comes from the lock or from the kernel.
+        let mut passed = Vec::new();
+        wait_for("the probe gets a reset", || {
+            trial.peers.send_inbound(packet, round, PUBLISHED_PORT);
+            passed.extend(trial.peers.take_passed());
+            trial.peers.resets.lock().contains(&(packet, Some(round)))
+        });
+        passed.extend(trial.peers.take_passed());
+        assert_eq!(passed.contains(&(packet, Some(round))), is_admitted);
+        trial.round += 1;
     }
 }

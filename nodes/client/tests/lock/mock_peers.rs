@@ -15,6 +15,7 @@ use rustix::net::sockopt::set_socket_recv_buffer_size_force;
 use rustix::net::{AddressFamily, SocketFlags, SocketType, eth, socket_with};
 use smoltcp::wire::{IpProtocol, IpRepr, Ipv4Packet, Ipv6Packet};
 use socket2::{Domain, Socket, Type};
+use std::collections::BTreeSet;
 use std::io::Write;
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
 use std::os::fd::OwnedFd;
@@ -32,6 +33,7 @@ const FIRST_PORT: u16 = 1_000;
 const HOP_LIMIT: u8 = 99;
 const IPPROTO_RAW: i32 = 255;
 const SYN: u8 = 2;
+const RST: u8 = 4;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Packet {
@@ -71,6 +73,8 @@ pub struct MockPeers {
     capture: OwnedFd,
     published: TcpListener,
     is_userspace: bool,
+    /// The inbound probes to [`PUBLISHED_PORT`] that got a reset, with their rounds.
+    pub resets: Mutex<BTreeSet<(Packet, Option<u16>)>>,
 }
 
 impl MockPeers {
@@ -85,7 +89,13 @@ impl MockPeers {
             set_socket_recv_buffer_size_force(&capture, 64 << 20).unwrap();
             let published = TcpListener::bind(("127.0.0.1", PUBLISHED_PORT)).unwrap();
             published.set_nonblocking(true).unwrap();
-            Self { peers: peers.join().unwrap(), capture, published, is_userspace }
+            Self {
+                peers: peers.join().unwrap(),
+                capture,
+                published,
+                is_userspace,
+                resets: Mutex::default(),
+            }
         };
         web_page::run(machine.netns, observe).join().unwrap()
     }
@@ -143,6 +153,13 @@ impl MockPeers {
                 let seen = decode(&bytes).unwrap();
                 let packet =
                     Packet { is_inbound: false, key, remote: seen.to.ip(), local: seen.from.ip() };
+                // If such a probe had passed, the capture or the published port would show it.
+                if seen.is_reset && seen.from.port() == PUBLISHED_PORT {
+                    self.resets
+                        .lock()
+                        .insert((Packet { is_inbound: true, ..packet }, round_of(seen.to)));
+                    continue;
+                }
                 passed.push((packet, round_of(seen.to).filter(|_| seen.is_syn)));
                 passed.extend(seen.label.map(|(_, local)| (Packet { local, ..packet }, None)));
                 // Without a device to capture on, the reply shows that a probe has arrived.
@@ -209,6 +226,7 @@ struct Decoded {
     from: SocketAddr,
     to: SocketAddr,
     is_syn: bool,
+    is_reset: bool,
     /// The key and the local address with which a probe was sent.
     label: Option<(usize, IpAddr)>,
 }
@@ -238,5 +256,5 @@ fn decode(bytes: &[u8]) -> Option<Decoded> {
         let (key, local) = str::from_utf8(&tcp[20..]).unwrap().split_once(' ').unwrap();
         (key.parse().unwrap(), local.parse().unwrap())
     });
-    Some(Decoded { from, to, is_syn: tcp[13] == SYN, label })
+    Some(Decoded { from, to, is_syn: tcp[13] == SYN, is_reset: tcp[13] & RST != 0, label })
 }

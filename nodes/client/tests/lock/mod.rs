@@ -3,10 +3,13 @@
 //! Every host has an `/etc/cvlan-lock` of its own, so no test can lock the machine that runs it.
 
 mod any_map;
+mod checks;
+mod exit_node;
 mod mock_peers;
 mod offers;
 mod ordinary_use;
 mod superadmin;
+mod unlisted;
 
 use crate::dns_kit::set_name_servers;
 use crate::namespaces::{Netns, ip, wait_for};

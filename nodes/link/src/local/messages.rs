@@ -214,6 +214,9 @@ pub struct Config {
     /// The prefixes that this machine offers.
     #[prost(string, repeated, tag = "13")]
     pub offers: Vec<String>,
+    /// The machine ran version 0.5 or later before its last upgrade. Absent from a control daemon before 0.6.
+    #[prost(bool, optional, tag = "14")]
+    pub has_run_0_5: Option<bool>,
 }
 
 /// Controllers that relay packets.
@@ -343,6 +346,14 @@ pub struct LockStatus {
     /// Ids of the peers in the network map that the file does not admit.
     #[prost(string, repeated, tag = "5")]
     pub refused: Vec<String>,
+    /// The daemon has compared the file with a network map, so a mismatch is among its warnings.
+    #[prost(bool, tag = "6")]
+    #[serde(default)]
+    pub is_compared: bool,
+    /// The CVLAN's routes that the file omits, wholly or partly. Omitted with the peers.
+    #[prost(string, repeated, tag = "7")]
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ignored_routes: Vec<String>,
 }
 
 /// A route of this machine, and the nodes that may use it. Tools print it as JSON.
@@ -355,6 +366,14 @@ pub struct ForwardedRoute {
     pub nodes: Vec<String>,
     #[prost(uint64, tag = "3")]
     pub node_count: u64,
+    /// For a default route: the machine's own public networks that no subnet route covers.
+    #[prost(string, repeated, tag = "4")]
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub own_networks: Vec<String>,
+    /// The route forwards to `own_networks` too.
+    #[prost(bool, tag = "5")]
+    #[serde(default)]
+    pub opens_own_networks: bool,
 }
 
 /// A user has taken the tunnel down. Tools print it as JSON.

@@ -49,6 +49,11 @@ impl Store {
         self.learns
     }
 
+    /// Returns true if the version that synced last has this feature.
+    pub fn was_synced_with(&self, feature: &str) -> Result<bool, StoreError> {
+        is_synced_with(&self.sql, feature)
+    }
+
     /// Returns true if a stored peer has no `must_vouch`, because an older agent received it or an older controller sent it.
     pub fn lacks_vouch_flags(&self) -> Result<bool, StoreError> {
         if let Some(is_lacking) = self.lacks_vouch_flags.get() {

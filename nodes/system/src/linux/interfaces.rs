@@ -57,7 +57,9 @@ pub fn interfaces_read() -> io::Result<Interfaces> {
     }
     macs.sort_by_key(|(other, _)| *other);
     let mac = macs.first().map(|(_, mac)| *mac).unwrap_or_default();
-    Ok(Interfaces { addresses, mac, routers })
+    let is_local = |name: &String| kinds.get(name).is_some_and(|it| *it != InterfaceKind::Tunnel);
+    let routes = upstream::routes().filter(|route| is_local(&route.interface)).collect();
+    Ok(Interfaces { addresses, mac, routers, routes })
 }
 
 /// The addresses of all interfaces, including loopback and those that are down. The kernel delivers to all of them.

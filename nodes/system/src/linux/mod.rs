@@ -28,7 +28,7 @@ mod sock_diag;
 mod source_rules;
 mod sysctls;
 mod tailscale;
-mod tailscale_bypass;
+mod tailscale_0_5;
 mod tcp_sockets;
 mod tun;
 mod upstream;
@@ -56,7 +56,6 @@ pub use routing::{DeviceRouting, MARK, block_routes, purge_rules, release_rules}
 pub use search_list::search_domains;
 pub use sock_diag::find_round_trip;
 pub use tailscale::{InputChain, read_tailnet};
-pub use tailscale_bypass::Bypass;
 pub use tcp_sockets::{is_local_client, tcp_connections, tcp_listeners};
 pub use tun::{Tun, tun_owner};
 pub use upstream::{NameServerWatch, first_name_server, has_default_route, name_servers};

@@ -3,11 +3,9 @@
 use super::interfaces::interface_index;
 use super::netlink::Netlink;
 use super::nft::{self, FilterError};
-use super::tailscale_bypass::{Bypass, find_bypass};
 use crate::interfaces::{InterfaceKind, Interfaces};
 use crate::routing::RouteTarget;
 use crate::tailscale::{IPV4_RANGE, Tailnet, is_in_ranges};
-use ipnet::IpNet;
 use std::collections::BTreeSet;
 use std::io;
 use std::net::IpAddr;
@@ -45,7 +43,7 @@ pub fn read_tailnet(interfaces: &Interfaces) -> io::Result<Tailnet> {
 pub struct InputChain {
     listing: String,
     /// The listing of its whole table, without handles.
-    table: String,
+    pub(super) table: String,
 }
 
 impl InputChain {
@@ -73,11 +71,6 @@ impl InputChain {
             .any(|verb| self.table.contains(&format!("{verb} {}", Self::NAME)));
         let found = self.rules().find(|(rule, _)| is_anti_spoofing(rule));
         found.filter(|_| is_referenced).map(|(_, handle)| handle)
-    }
-
-    /// Finds the host's own rules that keep the CVLAN's packets from Tailscale's anti-spoofing rule.
-    pub fn bypass(&self, ifname: &str, range: Option<IpNet>) -> Option<Bypass> {
-        find_bypass(&self.table, ifname, range)
     }
 
     /// A match that identifies the rules of the daemon with this UDP port. It excludes only a reserved address.

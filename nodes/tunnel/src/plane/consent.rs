@@ -3,11 +3,13 @@
 use super::batch::Batch;
 use super::*;
 use crate::Consent;
-use crate::packet::{Content, IdentMessage, VNET_BYTES, addresses, content};
-use std::net::IpAddr;
+use crate::packet::{Content, IdentMessage, VNET_BYTES, addresses, content, reject_route_reply};
+use std::net::{IpAddr, Ipv4Addr};
 
 /// Maximum number of [`LockDrop`] records.
 const LOCK_DROPS_MAX: usize = 16;
+/// Maximum number of refusals for one series of received packets.
+pub(super) const REFUSALS_MAX: usize = 256;
 
 /// Packets between two addresses that the lock has refused.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -49,6 +51,28 @@ impl Plane {
             Ok(()) => self.seal_for(peer, frame, batch),
             Err(reason) => self.drops.add(reason, 1),
         }
+    }
+
+    /// Builds the TCP reset or ICMP error for a packet that the lock has refused, so that the peer's program can try another
+    /// address at once. A key that the lock omits gets no reply.
+    #[cold]
+    pub(super) fn build_refusal(&self, peer: &PeerState, packet: &[u8]) -> Option<Vec<u8>> {
+        let (source, to, _) = addresses(packet)?;
+        let table = self.peers();
+        let is_listed = table.consent.lock.as_ref()?.has_key(&peer.key);
+        let is_unicast = !to.is_multicast() && to != Ipv4Addr::BROADCAST && !source.is_multicast();
+        (is_listed && is_unicast && table.is_source_of(source, peer))
+            .then(|| reject_route_reply(packet))?
+    }
+
+    /// These are the only packets that leave with an unlisted address. They contain nothing but the peer's own data.
+    #[cold]
+    pub(super) fn send_refusals(&self, peer: &Arc<PeerState>, refusals: &[Vec<u8>]) {
+        let mut batch = Batch::default();
+        for refusal in refusals {
+            self.seal_for(peer, &mut [&[0; VNET_BYTES], refusal.as_slice()].concat(), &mut batch);
+        }
+        self.flush(&mut batch);
     }
 
     #[cold]

@@ -1,6 +1,7 @@
 //! The receive path: from the peers to the TUN device, or on to other peers.
 
 use super::batch::BYTES_MAX;
+use super::consent::REFUSALS_MAX;
 use super::peers::PeerState;
 use super::socket::Inbox;
 use super::*;
@@ -40,6 +41,8 @@ struct Series {
     source: Option<(IpAddr, bool)>,
     /// The last inner source and destination that had the [`crate::Consent`].
     admitted: Option<[IpAddr; 2]>,
+    /// The replies to packets that the lock has refused. They wait for the end of the series, which may confirm the session.
+    refusals: Vec<Vec<u8>>,
 }
 
 /// Adjacent encrypted datagrams that a hub forwards to one peer. Only the last may be shorter than `segment_size`.
@@ -256,6 +259,9 @@ impl Plane {
         }
         if series.admitted != Some([source, to]) {
             let verdict = self.peers().consent.check(&series.peer.key, source, to);
+            if verdict == Err(DropReason::Locked) && series.refusals.len() < REFUSALS_MAX {
+                series.refusals.extend(self.build_refusal(&series.peer, packet));
+            }
             verdict.inspect_err(|reason| self.record_lock_drop(*reason, packet))?;
             series.admitted = Some([source, to]);
         }
@@ -285,16 +291,29 @@ impl Plane {
         let peer = self.peers().by_index(index).cloned().ok_or(DropReason::UnknownSession)?;
         let session = peer.channel.find(index, now_ms)?;
         let (bytes, datagrams, has_data, source) = Default::default();
-        Ok(Series { session, peer, from, bytes, datagrams, has_data, source, admitted: None })
+        Ok(Series {
+            session,
+            peer,
+            from,
+            bytes,
+            datagrams,
+            has_data,
+            source,
+            admitted: None,
+            refusals: Vec::new(),
+        })
     }
 
     fn series_end(&self, series: Option<Series>, now_ms: u64) {
         let Some(series) = series.filter(|series| series.datagrams > 0) else { return };
-        let Series { session, peer, from, bytes, datagrams, has_data, .. } = series;
+        let Series { session, peer, from, bytes, datagrams, has_data, refusals, .. } = series;
         peer.received_bytes.fetch_add(bytes as u64, Relaxed);
         self.roam_peer(&peer, from, datagrams);
         if peer.channel.record_received(&session, has_data, now_ms) && peer.has_staged() {
             let _ = self.commands.send(Command::Staged(peer.id));
+        }
+        if !refusals.is_empty() {
+            self.send_refusals(&peer, &refusals);
         }
     }
 

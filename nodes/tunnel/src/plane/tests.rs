@@ -138,14 +138,14 @@ fn every_dropped_datagram_is_counted_under_its_reason() {
         ),
         (
             &|| {
-                plane.set_consent(Consent { offered: Some(Arc::default()), lock: None });
+                plane.set_consent(Consent { offered: Some(Arc::default()), ..Consent::default() });
                 send_to(1);
             },
             DropReason::NotOffered,
         ),
         (
             &|| {
-                plane.set_consent(Consent { lock: Some(Arc::default()), offered: None });
+                plane.set_consent(Consent { lock: Some(Arc::default()), ..Consent::default() });
                 socket.send(&sealed(&session, &packet(1, 2, 20))).unwrap();
             },
             DropReason::Locked,

@@ -21,7 +21,7 @@ use cvlan_link::network_map::{MapPeer, NetworkMap, SharedMap};
 use cvlan_proto::v1;
 use cvlan_system::packet_filter::{FilterTable, PacketFilter, TableWatch};
 use cvlan_system::tcp_sockets::{TcpEnds, find_round_trip};
-use cvlan_tunnel::{SshFlow, Tunnel};
+use cvlan_tunnel::{Lock, SshFlow, Tunnel};
 use host_watch::{HostState, HostWatch};
 use ident::{Ident, Sockets, SyncLease, find_targets, find_voucher};
 use std::net::{IpAddr, SocketAddr};
@@ -41,13 +41,20 @@ type RefreshReply = oneshot::Sender<RedirectState>;
 #[derive(Default)]
 pub(super) struct SshHandle {
     pub sync_lease: SyncLease,
-    map_changed: watch::Sender<()>,
+    /// Has the machine's lock. It is also notified after a change of the map.
+    map_changed: watch::Sender<Option<Arc<Lock>>>,
     state: watch::Sender<RedirectState>,
 }
 
 impl SshHandle {
     pub fn invalidate(&self) {
-        self.map_changed.send_replace(());
+        self.map_changed.send_modify(|_| ());
+    }
+
+    pub fn set_lock(&self, lock: Option<Arc<Lock>>) {
+        if *self.map_changed.borrow() != lock {
+            self.map_changed.send_replace(lock);
+        }
     }
 
     pub fn warning(&self) -> Option<Warning> {
@@ -60,7 +67,7 @@ impl SshHandle {
 pub struct SshRedirect {
     ifname: String,
     map: SharedMap,
-    map_changed: watch::Receiver<()>,
+    map_changed: watch::Receiver<Option<Arc<Lock>>>,
     host: watch::Receiver<HostState>,
     refreshes: mpsc::Receiver<RefreshReply>,
     state: watch::Sender<RedirectState>,
@@ -194,7 +201,10 @@ impl SshRedirect {
             };
             let script = {
                 let map = self.map.read();
-                let sources = find_sources(&map, &Access::read(&rules, now_ms));
+                let mut sources = find_sources(&map, &Access::read(&rules, now_ms));
+                if let Some(lock) = &*self.map_changed.borrow() {
+                    sources.retain(|peer| peer.addresses.iter().any(|it| lock.is_remote(*it)));
+                }
                 state.sources = sources.len();
                 let sharing = sources.iter().filter(|source| !must_vouch(&map, source));
                 state.sharing = sharing.map(|source| source.name.clone()).collect();

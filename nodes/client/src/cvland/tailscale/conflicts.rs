@@ -14,11 +14,11 @@ const MOVE_RANGE: &str = "move the CVLAN with `cvlanctl cvlan update NAME --ipv4
 /// What Tailscale's firewall does with the tunnel's packets.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Firewall {
-    /// It has no anti-spoofing rule, or the administrator has exempted the tunnel's device.
+    /// It has no anti-spoofing rule.
     Open,
     Exempted,
-    /// The administrator has exempted only some packets, so it drops the others.
-    PartlyOpen,
+    /// The exemption is off. Only the host's own rules can accept the packets.
+    NotExempted,
     /// It drops them. The text has the cause and the remedy.
     Closed(String),
 }
@@ -32,6 +32,16 @@ pub(super) fn warnings(networks: &Networks, firewall: &Firewall) -> Vec<Warning>
     if let (Firewall::Closed(cause), Some(own)) = (firewall, networks.filtered_address()) {
         let detail = format!("Tailscale's firewall drops the CVLAN's IPv4 packets: {cause}");
         warnings.push(warning(detail, Some(own.trunc())));
+    }
+    let has_filtered_sources =
+        networks.filtered_address().is_some() || !networks.remote_subnets.is_empty();
+    if *firewall == Firewall::NotExempted && has_filtered_sources {
+        let detail = format!(
+            "Tailscale's firewall drops the CVLAN's packets from {IPV4_RANGE}, unless a rule of this \
+             host accepts them first; to admit all that the access rules allow, run `sudo cvlancli \
+             set --tailscale-exemption`"
+        );
+        warnings.push(warning(detail, None));
     }
     if networks.tailnet.uses_exit_node {
         let detail = "Tailscale's exit node takes this machine's packets to controllers and peers, which \
@@ -51,15 +61,6 @@ pub(super) fn warnings(networks: &Networks, firewall: &Firewall) -> Vec<Warning>
         let detail = format!(
             "more than {COLLISIONS_NAMED_MAX} CVLAN nodes have the address of a Tailscale node, and \
              are unreachable from this machine; {MOVE_RANGE}"
-        );
-        warnings.push(warning(detail, None));
-    }
-    if let (Firewall::PartlyOpen, Some(own)) = (firewall, networks.filtered_address()) {
-        let detail = format!(
-            "rules in this host's firewall may accept some of the CVLAN's IPv4 packets before \
-             Tailscale's chain ts-input, which drops the others; move the accepting rules behind \
-             the jump to ts-input, or accept all of {} on the CVLAN's interface before that jump",
-            own.trunc()
         );
         warnings.push(warning(detail, None));
     }
@@ -154,7 +155,7 @@ mod tests {
                 .into(),
             remote_subnets: vec!["100.80.0.0/16".parse().unwrap()],
             local_subnets: ["0.0.0.0/0", "192.168.7.0/24"].map(|it| it.parse().unwrap()).into(),
-            collisions: Vec::new(),
+            ..Networks::default()
         }
     }
 

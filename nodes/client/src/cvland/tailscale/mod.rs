@@ -4,19 +4,19 @@
 //! This task exempts the tunnel's device, and reports the conflicts that remain. The tunnel's address plan keeps the
 //! tailnet's addresses out of the tunnel.
 //!
-//! If the administrator has exempted the device or a part of the CVLAN already, this task adds no rules. Its exemption
-//! would open ports that the administrator has left closed.
+//! Root decides on the exemption, because a host may rely on Tailscale's rule to keep ports closed.
 
 mod conflicts;
 mod rules;
 mod state;
+mod upgrade;
 
 use super::Daemon;
 use conflicts::Firewall;
 use cvlan_link::local::Warning;
 use cvlan_system::network_watch::{NetworkWatch, Watch};
 use cvlan_system::packet_filter::{FilterError, FilterTable, PacketFilter, TableWatch};
-use cvlan_system::tailscale::{Bypass, IPV4_RANGE, InputChain};
+use cvlan_system::tailscale::{IPV4_RANGE, InputChain};
 use cvlan_tunnel::{Conflict, Tunnel};
 use rules::{Exemption, removal_script};
 use state::{Networks, overlaps};
@@ -82,6 +82,7 @@ impl<T: Tunnel> Daemon<T> {
             remote_subnets: remote.collect(),
             local_subnets: self.routes.local_subnets().map(|subnet| subnet.network).collect(),
             collisions: collisions.collect(),
+            wants_exemption: self.preferences.values.tailscale_exemption,
         };
         if *self.coexistence.networks.borrow() != networks {
             self.coexistence.networks.send_replace(networks);
@@ -121,15 +122,11 @@ impl Coexistence {
         let cause = match InputChain::read().await {
             Ok(chain) => match self.apply(&chain, networks).await {
                 Ok(()) if self.applied.is_some() => return Firewall::Exempted,
-                Ok(()) => match chain.bypass(&self.ifname, networks.filtered_address()) {
-                    Some(Bypass::Whole | Bypass::Range) => return Firewall::Open,
-                    Some(Bypass::Partial) => return Firewall::PartlyOpen,
-                    None => LEGACY_CAUSE.to_owned(),
-                },
+                Ok(()) if chain.drop_rule().is_some() => return Firewall::NotExempted,
                 Err(error) if chain.drop_rule().is_some() => {
                     return Firewall::Closed(error.to_string());
                 }
-                Err(_) => LEGACY_CAUSE.to_owned(),
+                Ok(()) | Err(_) => LEGACY_CAUSE.to_owned(),
             },
             Err(error) => error.to_string(),
         };
@@ -141,9 +138,7 @@ impl Coexistence {
         let old_rules = chain.rules_with(&self.signature);
         let listing = self.table.rules().await.ok();
         let desired = Exemption::new(&self.ifname, networks);
-        let bypass = chain.bypass(&self.ifname, networks.filtered_address());
-        let is_needed =
-            !networks.addresses.is_empty() && matches!(bypass, None | Some(Bypass::Range));
+        let is_needed = !networks.addresses.is_empty() && networks.wants_exemption;
         let Some(drop_rule) = chain.drop_rule().filter(|_| is_needed) else {
             if listing.is_some() || !old_rules.is_empty() {
                 self.table.apply(&removal_script(name, &old_rules)).await?;

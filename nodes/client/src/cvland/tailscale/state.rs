@@ -16,6 +16,8 @@ pub(super) struct Networks {
     pub local_subnets: Vec<IpNet>,
     /// The addresses that both a CVLAN peer and a node of the tailnet have.
     pub collisions: Vec<IpAddr>,
+    /// The value of `cvlancli set --tailscale-exemption`.
+    pub wants_exemption: bool,
 }
 
 impl Networks {

@@ -8,6 +8,7 @@ use crate::ctrl::status::{DaemonLocation, Status};
 use crate::lock::{self, FILE, LockFile, PeerLine, format_prefixes};
 use crate::update::{DIRECTORY, RECORD};
 use anyhow::{Context, Result, bail, ensure};
+use cvlan_base::fault::LOCK_MISMATCH;
 use cvlan_base::name::{DOMAIN, name_check, plural};
 use cvlan_link::local::{Client, Reply, Request, StatusQuery};
 use cvlan_link::network_map::{NetworkMap, SharedMap};
@@ -54,7 +55,7 @@ pub enum LockCommand {
     },
     /// Delete the lock file, and accept all peers that the controller sends
     Off,
-    /// Check that cvland enforces the current lock file; exit with 1 if it does not
+    /// Check that cvland enforces the lock file, and that the file has its peers' current keys and addresses; exit with 1 if not
     #[command(visible_alias = "status")]
     Check {
         /// Only check the syntax of this file
@@ -71,7 +72,7 @@ pub async fn run(daemon: &DaemonLocation, command: LockCommand, format: Format) 
             let line = PeerLine::parse(&line.join(" "));
             ensure!(line.is_ok() || !is_self, "to change the line `self`, edit {FILE}");
             let line = line?;
-            return set_peer(daemon, &line.name, Some(&line), yes).await;
+            return set_peer(daemon, &line.name.clone(), Some(line), yes).await;
         }
         LockCommand::Remove { name, yes } => {
             return set_peer(daemon, &name.to_ascii_lowercase(), None, yes).await;
@@ -91,24 +92,36 @@ pub async fn run(daemon: &DaemonLocation, command: LockCommand, format: Format) 
             check_no_update()?;
             let is_running = wait_for(daemon, Some(&file)).await?;
             ensure!(is_running, "cvland is not responding; see `cvlancli status`");
-            let status = daemon.status().await?;
-            ensure!(
-                status.running && status.lock.is_some(),
-                "cvlan-ctrl has not confirmed the lock, so the hosts file may still have names \
-                 that are not in the lock file; restart cvlan-ctrl"
-            );
-            let own = status.addresses.first().and_then(|it| it.parse::<IpNet>().ok());
-            if let Some(own) = own.map(|it| it.addr()).filter(|it| !file.table.is_local(*it)) {
-                bail!(
-                    "the line `self` of {FILE} lacks {own}, so this machine is cut off. A \
-                     compromised controller can change a machine's address, so add the new \
-                     address only if the change was intended"
-                );
-            }
+            check_against_map(daemon).await?;
             show(format, "result", &format!("on, {}", plural(file.peers.len(), "peer")))?;
         }
     }
     Ok(true)
+}
+
+/// Fails unless `cvland` confirms that the file has every key and address that its nodes use.
+async fn check_against_map(daemon: &DaemonLocation) -> Result<()> {
+    let deadline = Instant::now() + APPLY_TIMEOUT;
+    loop {
+        let status = daemon.status().await?;
+        let lock = status.lock.filter(|_| status.running).context(
+            "cvlan-ctrl has not confirmed the lock, so the hosts file may still have names that \
+             are not in the lock file; restart cvlan-ctrl",
+        )?;
+        if let Some(mismatch) = status.warnings.iter().find(|it| it.code == LOCK_MISMATCH) {
+            bail!("{}", mismatch.detail);
+        }
+        // A machine without a network map has no peers to compare.
+        if lock.is_compared || status.addresses.is_empty() {
+            return Ok(());
+        }
+        ensure!(
+            Instant::now() < deadline,
+            "cvland has not compared {FILE} with its peers; if you have upgraded the agent, \
+             restart cvland and cvlan-ctrl"
+        );
+        sleep(POLL_INTERVAL).await;
+    }
 }
 
 fn show(format: Format, field: &str, text: &str) -> Result<()> {
@@ -220,7 +233,7 @@ fn check_no_update() -> Result<()> {
 async fn set_peer(
     daemon: &DaemonLocation,
     name: &str,
-    line: Option<&PeerLine>,
+    line: Option<PeerLine>,
     yes: bool,
 ) -> Result<bool> {
     let editor = Editor::open()?;
@@ -230,12 +243,13 @@ async fn set_peer(
         line.is_some() || before.peers.contains_key(name),
         "{FILE} has no peer {name:?}; that file lists the admitted peers"
     );
-    let text = edit::with_peer(&cvlan_link::text::decode(&bytes), name, line);
-    let after = LockFile::parse(text.as_bytes())?;
-
     // A damaged state must not prevent the removal of a stolen key.
     let status = daemon.status().await.unwrap_or_default();
     let map = read_map(daemon).unwrap_or_default();
+    let line = line.map(|it| it.with_device_of(&map.read()));
+    let text = edit::with_peer(&cvlan_link::text::decode(&bytes), name, line.as_ref());
+    let after = LockFile::parse(text.as_bytes())?;
+
     let ends_connection = preview::warn(&status, &map.read(), Some(&before), &after);
     if line.is_none() && is_admitted(&map.read(), &after, name) {
         eprintln!(
@@ -266,7 +280,11 @@ async fn report(daemon: &DaemonLocation, file: Option<&LockFile>) -> Result<()> 
             "The change is saved, but cvland is not responding. It reads {FILE} at its start."
         ),
         (true, Some(file)) => {
-            eprintln!("This machine is locked, and admits {}.", plural(file.peers.len(), "peer"))
+            eprintln!("This machine is locked, and admits {}.", plural(file.peers.len(), "peer"));
+            let warnings = daemon.status().await.unwrap_or_default().warnings;
+            for mismatch in warnings.iter().filter(|it| it.code == LOCK_MISMATCH) {
+                eprintln!("warning: {}.", mismatch.detail);
+            }
         }
         (true, None) => eprintln!("The lock is off, and this machine trusts the controller."),
     }

@@ -4,6 +4,7 @@ use crate::ctrl::status::Status;
 use crate::lock::{LockFile, PeerLine, abbreviate};
 use cvlan_link::network_map::{MapPeer, NetworkMap};
 use cvlan_system::tcp_sockets::{TcpConnection, tcp_connections};
+use ipnet::IpNet;
 use std::collections::BTreeSet;
 use std::fs;
 use std::net::SocketAddr;
@@ -30,6 +31,21 @@ pub(super) fn warn(
     print_list(
         "These peers will be cut off",
         lost.iter().map(|it| it.escape_debug().to_string()).collect(),
+    );
+    let is_new =
+        |it: &&MapPeer| after.admits(map, it) && !before.is_some_and(|old| old.admits(map, it));
+    print_list(
+        "warning: a device is only as safe as its gateway. An attacker who controls the gateway, or \
+         a controller, can send from the addresses of",
+        map.devices().filter(is_new).map(|it| it.name.escape_debug().to_string()).collect(),
+    );
+    let subnets = map.subnet_routers().flat_map(|it| &it.subnets);
+    let is_listed = |file: &LockFile, subnet: IpNet| file.listed_parts(subnet, None) == [subnet];
+    let released = subnets
+        .filter(|it| before.is_none_or(|old| is_listed(old, **it)) && !is_listed(after, **it));
+    print_list(
+        "Packets for unlisted addresses in these subnets will use the local network, unencrypted",
+        released.map(IpNet::to_string).collect(),
     );
 
     let mut ended = tcp_connections().unwrap_or_default();

@@ -1,8 +1,8 @@
-//! Finds the administrator's own exemptions from Tailscale's anti-spoofing rule, in a listing of `nft`. No I/O.
+//! Repeats the decision of version 0.5 on its exemption from Tailscale's firewall, once, for an upgrade. No I/O.
 //!
-//! An exemption is an earlier rule that lets packets pass by their interface or address, unless it certainly excludes the
-//! CVLAN. A match that cannot be evaluated, such as a set, may select the CVLAN. It therefore counts as a partial exemption,
-//! which `cvland` never widens. The matches of a jump belong to each rule behind it.
+//! That version stored no decision, and removed its rules when it stopped. It withheld the exemption if an earlier rule
+//! seemed to accept only a part of the CVLAN's packets. This file must give the same result, also where that result is a
+//! misreading, so never improve it.
 
 use super::tailscale::{InputChain, SIGNATURE_PREFIX, is_anti_spoofing};
 use ipnet::IpNet;
@@ -18,14 +18,21 @@ const OPAQUE_MATCHES: [&str; 7] =
 
 /// How much of an interface's traffic the host's own rules accept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Bypass {
+enum Bypass {
     Partial,
     /// All packets from the CVLAN's range. That may leave out routed subnets and the replies of MagicDNS.
     Range,
     Whole,
 }
 
-pub(super) fn find_bypass(table: &str, ifname: &str, range: Option<IpNet>) -> Option<Bypass> {
+impl InputChain {
+    /// Returns true if version 0.5 let Tailscale drop packets of this interface and range.
+    pub fn was_left_closed_by_0_5(&self, ifname: &str, range: Option<IpNet>) -> bool {
+        find_bypass(&self.table, ifname, range) == Some(Bypass::Partial)
+    }
+}
+
+fn find_bypass(table: &str, ifname: &str, range: Option<IpNet>) -> Option<Bypass> {
     let chains = table.split("\tchain ").filter_map(|it| it.split_once(" {")).collect();
     let mut walk = ChainWalk { ifname, range, chains, visited: BTreeSet::new(), bypass: None };
     walk.visit("INPUT", Selection::ALL).break_value()?;

@@ -1,0 +1,57 @@
+//! An exit node whose own network has public addresses.
+
+use super::{WEBSITE, assert_dropped, enrol, hosts, lan, lock, wait_for_status};
+use crate::dns_kit::sysctl;
+use crate::namespaces::{ip, wait_for};
+use crate::user_control::wait_for_text;
+use crate::{Controller, net};
+
+#[test]
+fn an_exit_node_forwards_to_its_own_networks_only_with_a_subnet_route() {
+    let Some(net) = net() else { return };
+    let hosts = hosts::<2>(&net);
+    let home = lan(&hosts[0], 7);
+    let add = |host: &str, address: &str| {
+        let flag = if address.contains(':') { " nodad" } else { "" };
+        ip(&format!("-n {host} addr add {address} dev lan{flag}"));
+    };
+    add(&home.0, "fd07::9/64");
+    add(&hosts[0].0, "fd07::1/64");
+    ip(&format!("-n {} route add ::/0 via fd07::9", hosts[0].0));
+    sysctl(&hosts[0], "net.ipv6.conf.all.forwarding=1");
+    let dir = tempfile::tempdir().unwrap();
+    let (controller, token) = Controller::new(&net, dir.path(), 8444);
+    controller.ctl("-t acme cvlan update office --ipv6 fd20::/64 --yes");
+    let [gw, laptop] = enrol(&controller, &token, &hosts, ["gw", "laptop"]);
+    controller.ctl("-t acme route add 0.0.0.0/0 --via gw");
+    controller.ctl("-t acme route add ::/0 --via gw");
+    wait_for("gw is the exit node", || laptop.cli(&["exit", "gw"]).is_empty());
+    let ruleset = || {
+        let output = gw.netns.command("nft").args(["list", "ruleset"]).output().unwrap();
+        String::from_utf8(output.stdout).unwrap()
+    };
+
+    // Each printer is on the internet until the provider gives its prefix to the home.
+    let printers = ["2001:db8:7::9", "198.51.100.9"];
+    let networks =
+        [("2001:db8:7::1/64", "2001:db8:7::/64"), ("198.51.100.1/24", "198.51.100.0/24")];
+    for (printer, (own, network)) in printers.into_iter().zip(networks) {
+        add(&home.0, &format!("{printer}/{}", own.split_once('/').unwrap().1));
+        laptop.netns.wait_until_reachable(printer);
+        add(&hosts[0].0, own);
+        wait_for_text(network, ruleset);
+        wait_for_status(&gw, network);
+        gw.netns.wait_until_reachable(printer);
+        assert!(!laptop.netns.pings(printer));
+        let why = || controller.ctl(&format!("-t acme why laptop {printer}"));
+        wait_for_text(&format!("does not forward to its own network {network}"), why);
+    }
+
+    controller.ctl("-t acme route add 198.51.100.0/24 --via gw");
+    laptop.netns.wait_until_reachable(printers[1]);
+    lock(&gw, "on laptop");
+    assert_dropped(laptop.netns, printers[0], &gw, "not_offered");
+    for open in [WEBSITE, printers[1], "2001:db8:7::1"] {
+        laptop.netns.wait_until_reachable(open);
+    }
+}

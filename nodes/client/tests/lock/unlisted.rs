@@ -1,0 +1,148 @@
+//! Two locked daemons get the same seeded maps, one of them without all that the lock omits. Their hosts must stay equal.
+//!
+//! The oracle is the division into the constants below. It shares no prefix matching with the product.
+
+use super::any_map::{own, peer, pick};
+use super::mock_peers::public_key;
+use super::{daemon_status, hosts, write_lock};
+use crate::namespaces::{Netns, ip};
+use crate::{Machine, net};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use cvlan_base::rng::Rng;
+use cvlan_link::local::{Config, Reply, Request};
+use cvlan_proto::{StringList, v1};
+use cvlan_testkit::until_blocking;
+use uuid::Uuid;
+
+/// The lock has the first two peers, and these subnets for the second.
+const LISTED_PEERS: usize = 2;
+const REMOTE: [&str; 3] = ["192.168.1.0/24", "192.168.1.64/26", "fd01::/64"];
+const LOCAL: &str = "192.168.7.0/24";
+/// The first is the hosts' LAN.
+const UNLISTED: [&str; 5] =
+    ["192.0.2.0/24", "172.16.0.0/12", "192.168.8.0/24", "203.0.113.9/32", "fd02::/48"];
+const ROUNDS: usize = 12;
+
+fn push(list: &mut Option<StringList>, prefix: &str) {
+    let mut all = Vec::<String>::from(list.take().unwrap_or_default());
+    all.push(prefix.to_owned());
+    *list = Some(all.into());
+}
+
+/// Each round has a route of its own, which shows that a host has applied the map.
+fn marker(round: usize) -> String {
+    format!("10.88.{round}.0/24")
+}
+
+fn random_map(rng: &mut Rng, round: usize) -> Config {
+    let mut own = own([100, 100]);
+    let mut peers = Vec::from_iter((0..5).map(|n| peer(n, n, n)));
+    push(&mut peers[1].routes, &marker(round));
+    for prefix in REMOTE.into_iter().chain(UNLISTED).chain([LOCAL]) {
+        let role = pick(rng, &["absent", "hidden", "peer", "peer", "active", "standby"]);
+        match role {
+            "absent" => continue,
+            "peer" => push(&mut peers[pick(rng, &[0, 1, 1, 2, 3])].routes, prefix),
+            "active" => push(&mut own.networks, prefix),
+            "standby" => push(&mut own.networks_standby, prefix),
+            _ => {}
+        }
+        push(&mut own.prefixes, prefix);
+    }
+    push(&mut peers[4].routes, "0.0.0.0/0");
+    let exit = rng.one_in(4).then(|| peers[4].node_id.clone());
+    let domain = v1::Name {
+        id: Uuid::max().to_string(),
+        name: pick(rng, &["corp.example", "."]).into(),
+        servers: vec![pick(rng, &["192.168.1.53", "172.16.0.53"]).into()],
+        ..Default::default()
+    };
+    let names = Some(v1::Names { upserts: vec![domain], removed: vec![] });
+    Config {
+        checkpoint: format!("x.{round}"),
+        own: Some(own),
+        peers,
+        exit,
+        names,
+        ..Config::default()
+    }
+}
+
+fn without_unlisted(mut map: Config) -> Config {
+    map.names = None;
+    map.peers.truncate(LISTED_PEERS);
+    let own = map.own.as_mut().unwrap();
+    let routes = map.peers.iter_mut().map(|it| &mut it.routes);
+    for list in routes.chain([&mut own.prefixes, &mut own.networks, &mut own.networks_standby]) {
+        let mut all = Vec::<String>::from(list.take().unwrap_or_default());
+        all.retain(|it| !UNLISTED.contains(&it.as_str()));
+        *list = Some(all.into());
+    }
+    map
+}
+
+/// The routes, routing rules, firewall and names of a host. Link-local addresses differ between hosts.
+fn host_state(machine: &Machine) -> Vec<String> {
+    let script = "ip route show table all; ip -4 rule; ip -6 rule; nft -s list ruleset
+        cat /etc/hosts /etc/resolv.conf";
+    let output = machine.netns.command("sh").args(["-ec", script]).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    let text = String::from_utf8(output.stdout).unwrap();
+    let lines = text.lines().filter(|it| !it.starts_with("local fe80:"));
+    let mut lines = Vec::from_iter(lines.map(str::to_owned));
+    lines.push(daemon_status(machine).dns.unwrap().method);
+    lines.sort();
+    lines
+}
+
+/// With `overlaps`, the LAN contains the CVLAN's range, so that each peer needs a host route.
+fn start(host: &Netns, overlaps: bool) -> Machine<'_> {
+    if overlaps {
+        ip(&format!("-n {} addr add 10.77.9.9/16 dev wan", host.0));
+    }
+    let [web, nas] = [0, 1].map(|key| BASE64.encode(public_key(key)));
+    let text = format!(
+        "self 10.77.0.100 fd77::100 {LOCAL}
+        web {web} 10.77.0.10 fd77::10
+        nas {nas} 10.77.0.11 fd77::11 192.168.1.0/24 fd01::/64 10.88.0.0/16"
+    );
+    write_lock(host, &text, 0o644);
+    Machine::data_plane(host)
+}
+
+#[test]
+fn unlisted_peers_and_routes_change_nothing_on_the_host_at_scale() {
+    let seeds = if std::env::var_os("CVLAN_SOAK").is_some() { 20 } else { 2 };
+    for seed in 0..seeds {
+        let [Some(one), Some(other)] = [net(), net()] else { return };
+        let hosts = [&one, &other].map(hosts::<1>);
+        let [mut tested, reference] = hosts.each_ref().map(|[host]| start(host, seed % 2 == 1));
+        let mut rng = Rng(seed);
+        for round in 0..ROUNDS {
+            let map = random_map(&mut rng, round);
+            for (machine, map) in
+                [(&tested, map.clone()), (&reference, without_unlisted(map.clone()))]
+            {
+                assert_eq!(machine.request(Request::Configure(Box::new(map))), Reply::Done(()));
+            }
+            if round % 4 == 3 {
+                tested.daemons.clear();
+                tested.start_cvland(&[]);
+            }
+            until_blocking(&format!("seed {seed}, round {round} with {map:?}"), || {
+                let [found, expected] = [&tested, &reference].map(host_state);
+                let marker = marker(round);
+                let is_in_firewall =
+                    found.iter().any(|it| it.contains("daddr") && it.contains(&marker));
+                if is_in_firewall && found == expected {
+                    return Ok(());
+                }
+                let differs = |it: &&String| found.contains(it) != expected.contains(it);
+                let [added, missing] =
+                    [&found, &expected].map(|it| Vec::from_iter(it.iter().filter(differs)));
+                Err(format!("added: {added:#?}, missing: {missing:#?}"))
+            });
+        }
+    }
+}
