@@ -4,6 +4,7 @@ import { readFileSync } from "node:fs";
 const SOURCES = {
   DISRUPTIVE: "core/describe/src/range_notes.rs",
   LAG_MAX: "raft/src/membership.rs",
+  LOCK_OUTDATED: "core/describe/src/lock_notes.rs",
   LOST_MS: "raft/src/peer/limits.rs",
   NODES_CHANGED_MAX: "core/src/nouns/node/bulk_change.rs",
   PASSWORD_MIN: "core/src/nouns/user.rs",

@@ -53,6 +53,37 @@ async fn queries_name_the_lock() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_new_key_or_address_names_the_locked_machines() {
+    let controller = Controller::start();
+    let (shell, [_, db]) = office(&controller).await;
+    shell.run("cvlan update office --ipv4 10.70.0.0/24 --ipv6 none --yes").ok();
+    let mut agent = db.connect(&controller.member).await;
+    report(&mut agent, Some(locked()), Vec::new()).await;
+    until_printed(&shell, "node list state locked -o name", "db\n");
+
+    let refusal = "refuse web until their lock files have its new key or address: db";
+    for (command, expected) in [
+        (
+            "cvlan update office --ipv4 10.71.0.0/24 --dry-run",
+            Some("add 10.71.0.3 to the line `self`"),
+        ),
+        ("cvlan update office --ipv4 10.70.0.0/23", None),
+        ("cvlan update office --ipv6 auto", Some("refuses the new IPv6 addresses")),
+        ("node update db --address 10.70.0.9 --dry-run", Some("db is locked")),
+        ("node update web --address 10.70.0.9", Some(refusal)),
+        ("node update web --address 10.70.0.9", None),
+        ("node update web --description text", None),
+        ("token create --node web --expires 1h", Some(refusal)),
+        ("token create --node new --expires 1h", None),
+    ] {
+        let output = shell.run(command).ok();
+        let text = output.out + &output.err;
+        assert_eq!(text.contains("lock file"), expected.is_some(), "{command}: {text}");
+        assert!(text.contains(expected.unwrap_or_default()), "{command}: {text}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_lock_outlasts_an_absent_report_and_many_faults_but_no_downgrade() {
     let controller = Controller::start();
     let (shell, [_, db]) = office(&controller).await;

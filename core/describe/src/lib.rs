@@ -11,6 +11,7 @@ pub mod access_warning;
 pub mod certificate_notes;
 pub mod consequence;
 pub mod document;
+pub mod lock_notes;
 pub mod new_file;
 pub mod notice;
 pub mod range_notes;

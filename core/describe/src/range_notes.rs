@@ -3,6 +3,7 @@
 #[cfg(test)]
 mod tests;
 
+use crate::lock_notes::lock_notes;
 use crate::new_file::advice;
 use cvlan_core::cvlan::Ranges;
 use cvlan_core::id::TenantId;
@@ -58,6 +59,7 @@ pub fn range_notes(
         notes.extend(change.renumbering());
     }
     notes.extend(address_notes(before, after, now_ms));
+    notes.extend(lock_notes(before, after));
     notes
 }
 

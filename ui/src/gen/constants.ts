@@ -6,6 +6,9 @@ export const DISRUPTIVE = ["renumbering", "local_overlap", "vrouter_outdated"];
 /** From raft/src/membership.rs. */
 export const LAG_MAX = 1_000;
 
+/** From core/describe/src/lock_notes.rs. */
+export const LOCK_OUTDATED = "lock_outdated";
+
 /** From raft/src/peer/limits.rs. */
 export const LOST_MS = 2_500;
 

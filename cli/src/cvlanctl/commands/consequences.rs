@@ -9,6 +9,7 @@ use crate::output::print::print_message;
 use cvlan_core::gateway::offline_vpp::offline_vpp_warning;
 use cvlan_core::name::plural;
 use cvlan_core::policy::analysis::app_limits::unreached_warning;
+use cvlan_describe::lock_notes::{LOCK_OUTDATED, lock_warning};
 use cvlan_operations::{GatewayConsequenceList, NodeConsequenceList, Operation};
 use cvlan_proto::v1::{Consequence, ConsequenceList, Node, NodeConsequencesRequest};
 
@@ -66,6 +67,20 @@ impl Consequences {
         let nodes = nodes.iter().map(|node| node.id.clone()).collect();
         let request = NodeConsequencesRequest { nodes, disable, change_identity: None };
         if_supported(client.call(NodeConsequenceList { t }, &request).await).map(Self::or_warn)
+    }
+
+    /// Warns of the locked machines that would refuse a new key or address of the node. Returns true if there are any.
+    /// A controller before 0.6 refuses the request.
+    pub async fn warn_of_locks(client: &mut Client, t: &str, node: &Node) -> Result<bool, Failure> {
+        let nodes = vec![node.id.clone()];
+        let request =
+            NodeConsequencesRequest { nodes, disable: false, change_identity: Some(true) };
+        let found = Self(client.call(NodeConsequenceList { t }, &request).await?.message);
+        let locked = Vec::from_iter(found.with_effect(LOCK_OUTDATED).map(|it| it.name.as_str()));
+        if let Some(warning) = lock_warning(&node.name, &locked) {
+            print_message(&format!("warning: {warning}"));
+        }
+        Ok(!locked.is_empty())
     }
 
     /// Warns if a VPP of the CVLAN's gateway would not learn of a change. A failure must not prevent that change.

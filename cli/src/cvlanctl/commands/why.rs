@@ -13,6 +13,7 @@ use crate::output::print::{Format, lines};
 use clap::Args;
 use cvlan_operations::ChainGet;
 use cvlan_proto::v1::ChainLink;
+use std::net::IpAddr;
 
 /// `cvlanctl why`
 #[derive(Args)]
@@ -62,6 +63,11 @@ fn description(ChainLink { text, remedy, .. }: &ChainLink) -> String {
     if remedy.is_empty() { text.clone() } else { format!("{text}; {remedy}") }
 }
 
+/// A node's id would not tell the controller the address family, and a lock may admit only one.
+fn keep_address<'a>(argument: &'a str, resolved: &'a str) -> &'a str {
+    if argument.parse::<IpAddr>().is_ok() { argument } else { resolved }
+}
+
 impl Why {
     pub async fn run(self, global: &Global) -> Result<(), Failure> {
         LINK.selected_columns(global)?;
@@ -72,11 +78,18 @@ impl Why {
 
         let mut chains = Vec::new();
         for [from, to] in &connections.pairs {
-            let query = ChainGet { t }
-                .query("from", from.as_str())
-                .query("to", to.as_str())
-                .query("port", port);
-            let chain = client.fetch(query).await?;
+            let query = |from: &str, to: &str| {
+                ChainGet { t }.query("from", from).query("to", to).query("port", port)
+            };
+            let [source, destination] =
+                [keep_address(&self.from, from), keep_address(&self.to, to)];
+            let chain = match client.fetch(query(source, destination)).await {
+                // A controller of feature level 7 finds no node by its address.
+                Err(_) if source != from || destination != to => {
+                    client.fetch(query(from, to)).await?
+                }
+                response => response?,
+            };
             warn(strings(&chain.warnings));
             match global.output {
                 Format::Json | Format::Yaml => {}

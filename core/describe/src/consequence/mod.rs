@@ -6,6 +6,7 @@
 #[cfg(test)]
 mod dns_tests;
 
+use crate::lock_notes::{LOCK_OUTDATED, locked_machines};
 use cvlan_core::gateway::hosted_gateways;
 use cvlan_core::id::{CvlanId, GroupId, Key, NodeId, TokenId, VRouterId};
 use cvlan_core::policy::names::Names;
@@ -220,6 +221,20 @@ impl<'s> Consequences<'s> {
     ) {
         for app in apps {
             self.add("keeps_map", node_item(tenant, app));
+        }
+    }
+
+    /// A new key or address for each of these nodes.
+    pub fn change_identities(&mut self, tenant: &TenantState, ids: &BTreeSet<NodeId>) {
+        let mut by_cvlan = BTreeMap::<CvlanId, Vec<&Node>>::new();
+        for node in ids.iter().filter_map(|id| tenant.nodes.get(id)) {
+            let locked = by_cvlan
+                .entry(node.cvlan)
+                .or_insert_with(|| locked_machines(tenant, node.cvlan).collect());
+            for machine in locked {
+                let cause = node.name.to_string();
+                self.add(LOCK_OUTDATED, Consequence { cause, ..node_item(tenant, machine) });
+            }
         }
     }
 

@@ -1,3 +1,4 @@
+import type { Node } from "../../api/types";
 import { ProblemBox } from "../../kit/problem";
 import { plural } from "../../lib/format";
 import { type Subject, useConsequences } from "./api";
@@ -37,4 +38,9 @@ export function Consequences({ of, isDisabling = false, revoke }: Props) {
       )}
     </>
   );
+}
+
+/** The locked machines that would refuse a new key or address of the node. */
+export function LockConsequences({ node }: { node: Node }) {
+  return <Consequences of={{ tenantId: node.tenantId, nodes: [node.id], disable: false, changeIdentity: true }} />;
 }

@@ -72,6 +72,10 @@ const EFFECTS: Readonly<Record<string, Sentences>> = {
   loses_target: joined("DNS records that lose a target", ({ name }) => name),
   still_forwards: joined("Offline vrouters whose VPP may keep forwarding", ({ name }) => name),
   keeps_map: joined("Apps without a live controller, which keep their peers until they reconnect", ({ name }) => name),
+  lock_outdated: joined(
+    "Locked machines that refuse the new key or address until you edit their lock files",
+    ({ name }) => name,
+  ),
   loses_server: joined("Split DNS domains that lose a server", ({ name }) => name),
   deleted: joined("Also deleted"),
   suspended: joined("Suspended"),

@@ -3,7 +3,7 @@ import { useState } from "react";
 import { call } from "../../api/call";
 import type { Cvlan, User } from "../../api/types";
 import * as api from "../../gen/api";
-import { DISRUPTIVE } from "../../gen/constants";
+import { DISRUPTIVE, LOCK_OUTDATED } from "../../gen/constants";
 import type { ChangePlan } from "../../gen/cvlan/v1/history";
 import { Button } from "../../kit/button";
 import { FormDialog } from "../../kit/dialog";
@@ -71,7 +71,7 @@ function RangeDialog({ cvlan, onClose }: { cvlan: Cvlan; onClose: () => void }) 
   const submit = async (reason: string) => {
     if (!plan) {
       const found = await call(api.cvlanPlan, cvlanParams(cvlan), { body });
-      if (found.notes.some(({ code }) => DISRUPTIVE.includes(code))) {
+      if (found.notes.some(({ code }) => DISRUPTIVE.includes(code) || code === LOCK_OUTDATED)) {
         setPlanned({ request, plan: found });
         setReviewed(false);
         return "retry";

@@ -15,6 +15,7 @@ import { QrCode } from "../../kit/qr";
 import { count, personName, plural, words } from "../../lib/format";
 import { qrDraw } from "../../lib/qr";
 import { blobSave } from "../../lib/save";
+import { LockConsequences } from "../consequences/list";
 import { isFull } from "../cvlan/model";
 import { useGateway } from "../gateway";
 import { nodeParams, useDeviceFile, useNodesRefresh } from "./api";
@@ -147,6 +148,7 @@ export function DeviceKeyDialog({ tenant, cvlan, node, onClose }: Omit<ConfigPro
         The old key is revoked immediately. {node.name} keeps its name and addresses, and is disconnected until it
         imports the new configuration. The next step shows it{pair !== null && ", with a QR code"}.
       </p>
+      {!node.throughGateway && <LockConsequences node={node} />}
       {pair === null && (
         <Field
           label="Public key"

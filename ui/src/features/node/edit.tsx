@@ -5,7 +5,7 @@ import { FormDialog } from "../../kit/dialog";
 import { useDraft } from "../../kit/draft";
 import { Field } from "../../kit/field";
 import { routeGo, routeHref, useRoute } from "../../lib/route";
-import { Consequences } from "../consequences/list";
+import { Consequences, LockConsequences } from "../consequences/list";
 import { useGateway } from "../gateway";
 import { nodeParams, useNodesRefresh } from "./api";
 import { NODE_TEXTS } from "./fields";
@@ -89,6 +89,7 @@ export function NodeEditDialog({ node, onClose }: { node: Node; onClose: () => v
       }}
     >
       <NodeFields draft={draft} set={set} withEndpoints={node.tokenId === "" && !node.app} />
+      {draft.address.trim() !== nodeDraft(node).address && <LockConsequences node={node} />}
     </FormDialog>
   );
 }

@@ -89,18 +89,18 @@ impl Update {
             return print_plan(global, &plan);
         }
 
-        if plan.notes.iter().any(|note| DISRUPTIVE.contains(&note.code.as_str())) {
-            // A script gets one document: the result.
-            if matches!(global.output, Format::Table | Format::Wide) {
-                print_plan(global, &plan)?;
-                plan.notes.clear();
-            }
+        let is_disruptive = plan.notes.iter().any(|note| DISRUPTIVE.contains(&note.code.as_str()));
+        // A script gets one document: the result.
+        if is_disruptive && matches!(global.output, Format::Table | Format::Wide) {
+            print_plan(global, &plan)?;
+        } else {
+            plan.notes.iter().for_each(|note| print_message(&note_line(note)));
+        }
+        if is_disruptive {
             confirm(&format!("change the range of CVLAN {}", current.name), self.yes)?;
             request.renumber = Some(true);
         }
-        NOUN.print_details(global, &client.call(CvlanUpdate { t, cvlan }, &request).await?)?;
-        plan.notes.iter().for_each(|note| print_message(&note_line(note)));
-        Ok(())
+        NOUN.print_details(global, &client.call(CvlanUpdate { t, cvlan }, &request).await?)
     }
 
     fn request(&self) -> CvlanUpdateRequest {

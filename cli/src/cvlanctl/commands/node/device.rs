@@ -425,6 +425,9 @@ impl Reissue {
         if let Some(warning) = owner_warning(&node) {
             print_message(&warning);
         }
+        if !node.through_gateway {
+            super::locks::warn(client, t, &node).await;
+        }
         let names = cvlan::names(client, global, t).await?;
         let (secret, public) = generate_key_pair()?;
         if let Some(image) = KeyFile::create(self.form.qr_file.clone())? {

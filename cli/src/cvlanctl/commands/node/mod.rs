@@ -6,6 +6,7 @@ pub mod device;
 pub mod device_config;
 pub mod filter;
 pub mod import;
+mod locks;
 mod owner_sessions;
 pub mod selection;
 pub mod upgrade;
@@ -214,6 +215,9 @@ confirmation.")]
         /// app. `off` lets the key never expire. `renew` extends it, like `node renew`
         #[arg(long, value_name = "WHEN", group = "change", value_parser = ["now", "off", "renew"])]
         key_expiry: Option<String>,
+        /// With --address: only name the locked machines that the new address may cut off
+        #[arg(long, requires = "address")]
+        dry_run: bool,
     },
     /// Approve new nodes, so that they can reach their peers
     #[command(after_help = "\
@@ -418,6 +422,7 @@ impl Verb {
                 owner,
                 address,
                 key_expiry,
+                dry_run,
             } => {
                 let changes_tags = !add_tags.is_empty() || !remove_tags.is_empty();
                 let status = status.map(|status| status.name().to_owned());
@@ -451,6 +456,9 @@ impl Verb {
                     return print_node(client, global, t, node).await;
                 };
                 let request = NodeUpdateRequest { status, ..single };
+                if dry_run {
+                    return locks::preview(client, t, target, &request).await;
+                }
                 let node = change(client, t, target, &request).await?;
                 let needs_file = request.through_gateway.is_some() || request.exit.is_some();
                 let is_device = !node.config_state.is_empty();
@@ -545,6 +553,9 @@ async fn change(
     let found = Node::find_exact(client, t, target).await?;
     if request.status() == Status::Disabled.name() {
         Consequences::of_nodes(client, t, std::slice::from_ref(&found), true).await?.warn();
+    }
+    if locks::is_affected(&found, request) {
+        locks::warn(client, t, &found).await;
     }
     let is_grant = request.address.is_some() || request.tags.is_some();
     let node = &if is_grant { grant_target(&found, target) } else { found.message.id };

@@ -48,6 +48,7 @@ export interface Consequence {
    * loses_target: the custom DNS record loses its target `cause`. loses_server: the split DNS domain loses its server `cause`.
    * still_forwards: the vrouter is offline, and its VPP may keep forwarding the node's packets.
    * keeps_map: no controller reaches this app, so it keeps its peers and rules until it reconnects.
+   * lock_outdated: this locked machine refuses the new key or address of the node `cause`, until root edits its lock file.
    */
   effect: string;
   /**
@@ -96,6 +97,8 @@ export interface NodeConsequencesRequest {
   nodes: string[];
   /** Reports the consequences of disabling the nodes instead of deleting them. */
   disable: boolean;
+  /** Reports the consequences of giving the nodes another key or address instead. */
+  changeIdentity?: boolean | undefined;
 }
 
 /**

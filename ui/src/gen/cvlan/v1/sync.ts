@@ -507,6 +507,20 @@ export interface LockReport {
   /** The lengths of both lists before their truncation. */
   admittedCount: number;
   refusedCount: number;
+  /** Absent from version 0.5, which compares only IPv4 addresses with the file. */
+  limits?: AddressLimits | undefined;
+}
+
+/** AddressLimits are the addresses that a machine refuses although it admits their nodes. Each list has at most 64 entries. */
+export interface AddressLimits {
+  /** Those of LockReport.admitted for which the file lacks the IPv6 address of either end. */
+  ipv4Only: string[];
+  /** The subnets that a locked machine routes through its peers. */
+  routed: string[];
+  /** The length of `routed` before its truncation. */
+  routedCount: number;
+  /** The public networks of an exit node that it does not count as the internet. An unlocked machine reports them too. */
+  closedNetworks: string[];
 }
 
 /** SshReport is a machine's own report on SSH by identity. */

@@ -27,7 +27,7 @@ fn list(cx: &CallContext, fill: impl FnOnce(&mut Consequences<'_>)) -> Listed {
     Ok(cx.read(found.finish()))
 }
 
-/// The consequences of deleting or disabling nodes.
+/// The consequences of deleting or disabling nodes, or of changing their keys or addresses.
 pub async fn of_nodes(Call { cx, body, .. }: Call<op::NodeConsequenceList>) -> Listed {
     let tenant = cx.tenant()?;
     let count = body.nodes.len();
@@ -37,6 +37,9 @@ pub async fn of_nodes(Call { cx, body, .. }: Call<op::NodeConsequenceList>) -> L
     }
     let ids = body.nodes.iter().map(|name| node::find(tenant, name).map(|node| node.id));
     let ids = ids.collect::<Result<BTreeSet<_>, _>>()?;
+    if body.change_identity() {
+        return list(&cx, |found| found.change_identities(tenant, &ids));
+    }
     let cvlans: BTreeSet<_> =
         ids.iter().filter_map(|id| Some(tenant.nodes.get(id)?.cvlan)).collect();
     let mut unreached = unreached_apps(&cx.app, tenant).await;

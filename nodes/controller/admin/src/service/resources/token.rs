@@ -2,11 +2,12 @@
 
 use crate::service::call::{Call, Reply};
 use crate::service::collection::{Rendered, Source};
-use cvlan_core::id::{KeyId, TokenId};
+use cvlan_core::id::{KeyId, NodeId, TokenId};
 use cvlan_core::install_command::{SCRIPT, install_command};
 use cvlan_core::state::TenantState;
 use cvlan_core::token::{Token, TokenCommand, token_sign, token_unknown};
 use cvlan_core::{Actor, Command, Meta};
+use cvlan_describe::lock_notes::{lock_warning, locked_machines};
 use cvlan_operations as op;
 use cvlan_proto::v1::{self, TokenClaims};
 use cvlan_runtime::base::clock::now_ms;
@@ -166,14 +167,24 @@ pub(in crate::service) async fn issue(
     });
     let install_line = command_for_install(app, &secret, &urls).await;
     let created = render_created(Source::of(app, &head, tenant), &caller.actor(), id)?;
+    let mut warnings = warnings(&urls);
+    warnings
+        .extend(created.body.token.as_ref().and_then(|it| replacement_warning(tenant_state, it)));
     Ok(created.written(app, &response, id).map(|body| v1::TokenCreateResponse {
         install_line,
         secret,
         app_command,
-        warnings: warnings(&urls),
+        warnings,
         shown_once: false,
         ..body
     }))
+}
+
+/// The machine that replaces a node has another key.
+fn replacement_warning(tenant: &TenantState, token: &v1::Token) -> Option<String> {
+    let node = tenant.nodes.get(&NodeId::of(token.replaces_id.as_ref()?))?;
+    let locked = Vec::from_iter(locked_machines(tenant, node.cvlan).map(|it| &*it.name));
+    lock_warning(&node.name, &locked)
 }
 
 /// Builds the install command for this token. Empty if this controller has no packages to serve.

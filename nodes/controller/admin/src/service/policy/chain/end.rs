@@ -24,13 +24,15 @@ pub(crate) struct End<'s> {
     pub address: Option<IpAddr>,
     /// The route that matches `address`.
     pub prefix: Option<IpNet>,
+    /// The external prefixes that the request names.
+    pub asked: Vec<IpNet>,
     /// The link between the node and the external addresses. `None` for a machine.
     pub network: Option<LinkStatus>,
 }
 
 impl<'s> End<'s> {
     pub fn machine(node: &'s Node) -> Self {
-        Self { node: Some(node), address: None, prefix: None, network: None }
+        Self { node: Some(node), address: None, prefix: None, asked: Vec::new(), network: None }
     }
 
     pub fn is_translated(&self, tenant: &TenantState) -> bool {
@@ -39,7 +41,7 @@ impl<'s> End<'s> {
     }
 
     fn unreachable(network: LinkStatus) -> Self {
-        Self { node: None, address: None, prefix: None, network: Some(network) }
+        Self { node: None, address: None, prefix: None, asked: Vec::new(), network: Some(network) }
     }
 }
 
@@ -73,6 +75,10 @@ impl Addresses<'_> {
 
     fn topology(&self, view: &View) -> Topology {
         self.cvlan.map(|cvlan| Topology::of(&view.tenant, cvlan)).unwrap_or_default()
+    }
+
+    fn prefixes(&self, view: &View) -> Vec<IpNet> {
+        self.selector.0.iter().flat_map(|term| view.policy.prefixes(term)).copied().collect()
     }
 
     fn has_internet(&self) -> bool {
@@ -124,6 +130,7 @@ impl Addresses<'_> {
                 node: Some(router),
                 address: Some(address),
                 prefix: Some(prefix),
+                asked: self.prefixes(view),
                 network: Some(network),
             })
         });
@@ -183,7 +190,7 @@ impl Addresses<'_> {
                  `cvlancli exit {via}` on {from}"
             )),
         };
-        Some(End { node: Some(exit), address: None, prefix: None, network: Some(network) })
+        Some(End { asked: self.prefixes(view), network: Some(network), ..End::machine(exit) })
     }
 
     fn unrouted<'s>(&self, view: &'s View) -> End<'s> {

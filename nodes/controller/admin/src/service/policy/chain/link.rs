@@ -11,18 +11,24 @@ pub(crate) struct LinkStatus {
     state: &'static str,
     text: String,
     remedy: String,
+    /// The state is unknown, and there is a reason to expect a block.
+    is_doubtful: bool,
 }
 
 pub(crate) fn ok(text: impl Into<String>) -> LinkStatus {
-    LinkStatus { state: OK, text: text.into(), remedy: String::new() }
+    LinkStatus { state: OK, ..unknown(text) }
 }
 
 pub(crate) fn unknown(text: impl Into<String>) -> LinkStatus {
-    LinkStatus { state: UNKNOWN, text: text.into(), remedy: String::new() }
+    LinkStatus { state: UNKNOWN, text: text.into(), remedy: String::new(), is_doubtful: false }
+}
+
+pub(crate) fn doubtful(text: impl Into<String>, remedy: impl Into<String>) -> LinkStatus {
+    LinkStatus { is_doubtful: true, ..unknown(text).with_remedy(remedy) }
 }
 
 pub(crate) fn broken(text: impl Into<String>, remedy: impl Into<String>) -> LinkStatus {
-    LinkStatus { state: BROKEN, text: text.into(), remedy: remedy.into() }
+    LinkStatus { state: BROKEN, ..unknown(text).with_remedy(remedy) }
 }
 
 impl LinkStatus {
@@ -30,12 +36,17 @@ impl LinkStatus {
         self.state == BROKEN
     }
 
+    /// The reason to expect a block, if there is one.
+    pub fn doubt(&self) -> Option<&str> {
+        self.is_doubtful.then_some(&self.text)
+    }
+
     pub fn with_remedy(self, remedy: impl Into<String>) -> Self {
         Self { remedy: remedy.into(), ..self }
     }
 
     pub fn into_proto(self, kind: &str) -> v1::ChainLink {
-        let Self { state, text, remedy } = self;
+        let Self { state, text, remedy, .. } = self;
         v1::ChainLink { kind: kind.to_owned(), state: state.to_owned(), text, remedy }
     }
 }

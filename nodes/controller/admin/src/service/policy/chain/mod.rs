@@ -31,6 +31,7 @@ use cvlan_proto::v1;
 use cvlan_runtime::base::problem::Problem;
 use cvlan_runtime::service::App;
 use cvlan_runtime::service::app::list::Params;
+use std::net::IpAddr;
 
 /// The chain between the endpoints that the parameters `from` and `to` name.
 pub fn get(cx: &CallContext) -> Reply<v1::Chain> {
@@ -88,7 +89,9 @@ pub fn get(cx: &CallContext) -> Reply<v1::Chain> {
         false => check_path(live, state, tenant, one, other),
     };
     let are_peers = rules.as_ref().is_some_and(|link| !link.is_broken());
-    let locks = LockCheck { live, tenant, are_peers };
+    let literal = ["to", "from"].iter().find_map(|end| params.get(end)?.parse::<IpAddr>().ok());
+    let is_ipv6 = literal.or(destination.address).or(source.address).map(|it| it.is_ipv6());
+    let locks = LockCheck { live, tenant, are_peers, is_ipv6 };
     let check_end = |node: &Node, far: &End<'_>| {
         let link = locks.amend(check_node(state, tenant, node), node, far);
         tailscale::amend(link, tenant, node, [&source, &destination])
@@ -107,16 +110,18 @@ pub fn get(cx: &CallContext) -> Reply<v1::Chain> {
         ("way", nodes.map(path)),
         ("receiver", receiver),
         ("receiver_config", nodes.and_then(|(one, other)| file(other, one, source.address))),
-        ("network", destination.network),
+        ("network", locks.check_exit(&destination).or(destination.network)),
         ("program", Some(ssh.unwrap_or_else(|| program(display_name(&to)).with_remedy(settings)))),
     ];
     let passes = !links.iter().any(|(_, found)| found.as_ref().is_some_and(LinkStatus::is_broken));
-    let links = links.into_iter().filter_map(|(kind, found)| Some(found?.into_proto(kind)));
+    let doubt = links.iter().find_map(|(_, found)| found.as_ref()?.doubt());
     let (one, other, ports) = (from.name(), display_name(&to), ports(&explained.asked));
-    let summary = match passes {
-        true => format!("{one} can reach {other}{ports}, as far as the controller knows"),
-        false => format!("{one} cannot reach {other}{ports}"),
+    let summary = match (passes, doubt) {
+        (true, Some(doubt)) => format!("{one} might not reach {other}{ports}: {doubt}"),
+        (true, None) => format!("{one} can reach {other}{ports}, as far as the controller knows"),
+        (false, _) => format!("{one} cannot reach {other}{ports}"),
     };
+    let links = links.into_iter().filter_map(|(kind, found)| Some(found?.into_proto(kind)));
     let v1::PolicyExplanation { from, to, asked: requested, mut warnings, .. } = explained;
     warnings.extend(warning.flatten());
     let (links, warnings) = (links.collect(), Some(warnings.into()));

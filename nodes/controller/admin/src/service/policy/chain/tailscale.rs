@@ -1,7 +1,7 @@
 //! A machine that reports a conflict with its Tailscale client.
 
 use crate::service::policy::chain::end::End;
-use crate::service::policy::chain::link::{LinkStatus, broken, unknown};
+use crate::service::policy::chain::link::{LinkStatus, broken, doubtful};
 use cvlan_core::fault::TAILSCALE_CONFLICT;
 use cvlan_core::node::Node;
 use cvlan_core::state::TenantState;
@@ -30,10 +30,10 @@ pub(super) fn amend(
         );
     }
     match conflicts().find(|it| it.shadowed_prefix.is_none()) {
-        Some(fault) => {
-            unknown(format!("a conflict with Tailscale on {name} may block these packets"))
-                .with_remedy(&*fault.detail)
-        }
+        Some(fault) => doubtful(
+            format!("a conflict with Tailscale on {name} may block these packets"),
+            &*fault.detail,
+        ),
         None => link,
     }
 }
