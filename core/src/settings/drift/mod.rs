@@ -202,7 +202,7 @@ pub struct Overwrite {
 
 /// A deletion does not undo the clearing of a field, and a node's addresses change with the range of its CVLAN. The
 /// fields of a rule have an effect only together.
-fn is_lost_by_deletion(edit: &DriftEntry, fields: &Fields) -> bool {
+fn is_lost_by_deletion(edit: &DriftEntry, deletion: &ResourceChange) -> bool {
     match (edit.slot.kind, edit.field()) {
         (_, EXISTENCE) => true,
         (ResourceKind::Node, "ipv4" | "ipv6") => false,
@@ -210,7 +210,7 @@ fn is_lost_by_deletion(edit: &DriftEntry, fields: &Fields) -> bool {
         (kind, field) if kind.field(field).is_set => {
             edit.entry.values.iter().all(|it| it == UNKNOWN)
         }
-        (_, field) => !fields.list(field).is_empty(),
+        (_, field) => deletion.fields.iter().any(|it| it.field == field && !it.before.is_empty()),
     }
 }
 
@@ -234,7 +234,7 @@ pub fn overwrites(lookup: Lookup<'_>, item: &ResourceChange) -> Vec<Overwrite> {
     }
     if is_creation || item.action == Action::Delete.as_str() {
         let mut edits = Vec::from_iter(slot.entries(ledger).iter().filter_map(DriftEntry::of));
-        edits.retain(|it| is_creation || is_lost_by_deletion(it, &fields));
+        edits.retain(|it| is_creation || is_lost_by_deletion(it, item));
         return Vec::from_iter(overwrite(None, edits));
     }
     let parts = split_into_parts(item.fields.iter().cloned()).into_iter();

@@ -207,7 +207,7 @@ impl History {
         let entries = entries_of(&self.world.exported());
         pair.sort_by_key(|name| !entries.contains_key(&(kind, qualified(kind, name))));
         let [old, new] = pair;
-        if !entries.contains_key(&(kind, qualified(kind, old))) {
+        if pair.map(|name| entries.contains_key(&(kind, qualified(kind, name)))) != [true, false] {
             return;
         }
         let section = if kind == Node { "nodes" } else { "groups" };
@@ -304,10 +304,15 @@ impl History {
     }
 }
 
-fn run_history(seed: u64, coverage: &mut Coverage) {
+/// Appends each step to `log`, with its changes of the files and of the tenant.
+fn run_history(seed: u64, coverage: &mut Coverage, log: &mut String) {
     let mut history = History::new(seed);
+    let read = |it: &History| [values_of(&it.files), values_of(&it.world.exported())];
+    let mut before = read(&history);
     for _ in 0..STEPS {
-        match history.rng.below(20) {
+        let step = history.rng.below(20);
+        *log += if step > 16 { "the pipeline runs\n" } else { "" };
+        match step {
             0..7 => history.commit(),
             7..14 => history.edit_by_hand(),
             14 => history.rename_by_hand(),
@@ -315,15 +320,28 @@ fn run_history(seed: u64, coverage: &mut Coverage) {
             16 => history.world.restart(),
             _ => history.run_pipeline(coverage),
         }
+        let after = read(&history);
+        for ((side, old), new) in ["files", "tenant"].iter().zip(&before).zip(&after) {
+            let changes = differences(old, new).into_iter().map(|key @ (entry, part)| {
+                format!(" {entry} {part}={}", new.get(key).map_or("none", |it| it))
+            });
+            if old != new {
+                *log += &format!("  step {step}, {side}:{}\n", String::from_iter(changes));
+            }
+        }
+        before = after;
     }
 }
 
 #[test]
 fn a_run_fails_or_makes_the_tenant_equal_to_the_files_and_loses_no_edit_at_scale() {
-    let seeds = if std::env::var_os("CVLAN_SOAK").is_some() { 300 } else { 12 };
+    // In seeds 15 and 17, a commit deletes a part of the policy that was edited by hand.
+    let seeds = if std::env::var_os("CVLAN_SOAK").is_some() { 300 } else { 18 };
     let mut coverage = Coverage::default();
     let failed = Vec::from_iter((0..seeds).filter(|seed| {
-        catch_unwind(AssertUnwindSafe(|| run_history(*seed, &mut coverage))).is_err()
+        let mut log = String::new();
+        let result = catch_unwind(AssertUnwindSafe(|| run_history(*seed, &mut coverage, &mut log)));
+        result.inspect_err(|_| eprintln!("seed {seed}:\n{log}")).is_err()
     }));
     assert!(failed.is_empty(), "these seeds failed: {failed:?}");
     let Coverage { successes_amid_edits, copies, overwrites } = coverage;
