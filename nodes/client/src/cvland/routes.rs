@@ -93,13 +93,12 @@ impl<T: Tunnel> Daemon<T> {
 
     /// Publishes the desired forwarding configuration.
     pub(super) fn update_forwarding(&self) {
-        let tunnels = self.host_network.tunnels.iter().map(IpNet::trunc);
         let desired = self.active_config().map(|config| Forwarding {
             addresses: config.addresses.clone(),
             networks: self.routes.local_subnets().copied().collect(),
             translation: self.routes.translation.clone(),
             excluded: self.routes.excluded.clone(),
-            closed: tunnels.chain(self.closed_networks()).collect(),
+            tunnels: self.host_network.tunnels.iter().map(IpNet::trunc).collect(),
             members: self.peers_in_subnets(config),
             dns_flows: self.container_dns_flows(),
         });

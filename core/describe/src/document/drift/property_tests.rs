@@ -304,14 +304,13 @@ impl History {
     }
 }
 
-/// Appends each step to `log`, with its changes of the files and of the tenant.
-fn run_history(seed: u64, coverage: &mut Coverage, log: &mut String) {
+/// With `is_traced`, prints each step with its changes of the files and of the tenant.
+fn run_history(seed: u64, coverage: &mut Coverage, is_traced: bool) {
     let mut history = History::new(seed);
     let read = |it: &History| [values_of(&it.files), values_of(&it.world.exported())];
-    let mut before = read(&history);
     for _ in 0..STEPS {
+        let before = is_traced.then(|| read(&history));
         let step = history.rng.below(20);
-        *log += if step > 16 { "the pipeline runs\n" } else { "" };
         match step {
             0..7 => history.commit(),
             7..14 => history.edit_by_hand(),
@@ -320,16 +319,13 @@ fn run_history(seed: u64, coverage: &mut Coverage, log: &mut String) {
             16 => history.world.restart(),
             _ => history.run_pipeline(coverage),
         }
-        let after = read(&history);
-        for ((side, old), new) in ["files", "tenant"].iter().zip(&before).zip(&after) {
-            let changes = differences(old, new).into_iter().map(|key @ (entry, part)| {
-                format!(" {entry} {part}={}", new.get(key).map_or("none", |it| it))
-            });
-            if old != new {
-                *log += &format!("  step {step}, {side}:{}\n", String::from_iter(changes));
+        let Some(before) = before else { continue };
+        eprintln!("seed {seed}, a step of kind {step}");
+        for ((side, old), new) in ["files", "tenant"].iter().zip(&before).zip(&read(&history)) {
+            for key in differences(old, new) {
+                eprintln!("  {side}: {key:?} = {:?}", new.get(key));
             }
         }
-        before = after;
     }
 }
 
@@ -339,10 +335,11 @@ fn a_run_fails_or_makes_the_tenant_equal_to_the_files_and_loses_no_edit_at_scale
     let seeds = if std::env::var_os("CVLAN_SOAK").is_some() { 300 } else { 18 };
     let mut coverage = Coverage::default();
     let failed = Vec::from_iter((0..seeds).filter(|seed| {
-        let mut log = String::new();
-        let result = catch_unwind(AssertUnwindSafe(|| run_history(*seed, &mut coverage, &mut log)));
-        result.inspect_err(|_| eprintln!("seed {seed}:\n{log}")).is_err()
+        catch_unwind(AssertUnwindSafe(|| run_history(*seed, &mut coverage, false))).is_err()
     }));
+    if let Some(seed) = failed.first() {
+        let _ = catch_unwind(|| run_history(*seed, &mut Coverage::default(), true));
+    }
     assert!(failed.is_empty(), "these seeds failed: {failed:?}");
     let Coverage { successes_amid_edits, copies, overwrites } = coverage;
     assert!(successes_amid_edits >= 3 && copies >= 20 && overwrites >= 3, "{coverage:?}");

@@ -65,8 +65,8 @@ pub(super) struct Forwarding {
     pub translation: Translation,
     /// Longer prefixes to exclude, because they belong to other routers.
     pub excluded: Vec<IpNet>,
-    /// The machine's own networks and those of its other tunnels, which an exit node excludes from the internet.
-    pub closed: Vec<IpNet>,
+    /// Networks of the machine's other tunnels, which an exit node excludes from the internet.
+    pub tunnels: Vec<IpNet>,
     /// Hosts in these subnets that are also CVLAN nodes. They would reply to a machine's CVLAN
     /// address through their own tunnel, but the machine expects the reply from the router.
     pub members: BTreeSet<IpAddr>,

@@ -162,7 +162,7 @@ impl Lines {
 fn exceptions(network: &IpNet, desired: &Forwarding) -> Vec<String> {
     let mut all = desired.excluded.clone();
     if is_internet(network) {
-        all.extend(non_internet_ranges().iter().chain(&desired.closed));
+        all.extend(non_internet_ranges().iter().chain(&desired.tunnels));
     }
     all.retain(|range| network.contains(range));
     IpNet::aggregate(&all).iter().map(IpNet::to_string).collect()
@@ -295,7 +295,7 @@ mod tests {
             addresses: ["10.20.0.2/24", "fd20::2/64"].map(|text| text.parse().unwrap()).into(),
             networks,
             excluded: Vec::new(),
-            closed: vec!["198.18.5.0/24".parse().unwrap(), "10.21.0.0/24".parse().unwrap()],
+            tunnels: vec!["198.18.5.0/24".parse().unwrap(), "10.21.0.0/24".parse().unwrap()],
             members: ["192.168.1.9", "192.168.2.9"].map(|text| text.parse().unwrap()).into(),
             dns_flows: Vec::new(),
         }
