@@ -35,7 +35,10 @@ impl Property {
         let allows_dns = methods.split(',').any(|method| method.trim() == "dns-01");
         // Each node has its own ACME account.
         let accounts = self.parameter("accounturi").map_or("", |_| " (listed accounts)");
-        (allows_dns && !domain.is_empty()).then(|| format!("{domain}{accounts}"))
+        // A malformed value forbids issuance (RFC 8659, 4.2).
+        let is_label =
+            |it: &str| !it.is_empty() && it.chars().all(|c| c.is_ascii_alphanumeric() || c == '-');
+        (allows_dns && domain.split('.').all(is_label)).then(|| format!("{domain}{accounts}"))
     }
 }
 
@@ -81,6 +84,7 @@ mod tests {
         for (records, expected) in [
             ("0 iodef mailto:a@example.net|0 future x", allowed("every CA")),
             ("0 issue ;", Issuance::NoIssuer),
+            ("0 issue https://a.example|0 issue a.example.", Issuance::NoIssuer),
             ("0 issue ;|128 issue b|0 issue a; policy=x", allowed("only a, b")),
             ("0 issue a; validationmethods=http-01", Issuance::NoIssuer),
             ("0 issue a; validationmethods = http-01,dns-01", allowed("only a")),

@@ -38,7 +38,9 @@ pub async fn leftover_warnings(state: &State, member: MemberId) -> Vec<String> {
     if !warnings.is_empty() {
         let risk = "while an NS record leads to the removed controller's address, the next holder of \
                     that address can obtain every certificate in the zone";
-        warnings.insert(0, risk.to_owned());
+        // The response may have no room for the edits of many zones.
+        let check = "`cvlanctl tenant zone check` finds such a record for each tenant";
+        warnings.insert(0, format!("{risk}; {check}"));
     }
     warnings.iter().map(|text| format!("warning: {text}")).collect()
 }
