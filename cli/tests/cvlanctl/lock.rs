@@ -61,13 +61,13 @@ async fn a_new_key_or_address_names_the_locked_machines() {
     report(&mut agent, Some(locked()), Vec::new()).await;
     until_printed(&shell, "node list state locked -o name", "db\n");
 
-    let refusal = "refuse web until their lock files have its new key or address: db";
+    let refusal = "list web, they refuse it until you enter its new key or address: db";
     for (command, expected) in [
         (
             "cvlan update office --ipv4 10.71.0.0/24 --dry-run",
             Some("add 10.71.0.3 to the line `self`"),
         ),
-        ("cvlan update office --ipv4 10.70.0.0/23", None),
+        ("cvlan update office --ipv4 10.70.0.0/23", Some("sends all of 10.70.0.0/23")),
         ("cvlan update office --ipv6 auto", Some("refuses the new IPv6 addresses")),
         ("node update db --address 10.70.0.9 --dry-run", Some("db is locked")),
         ("node update web --address 10.70.0.9", Some(refusal)),
@@ -78,7 +78,7 @@ async fn a_new_key_or_address_names_the_locked_machines() {
     ] {
         let output = shell.run(command).ok();
         let text = output.out + &output.err;
-        assert_eq!(text.contains("lock file"), expected.is_some(), "{command}: {text}");
+        assert_eq!(text.contains(" lock"), expected.is_some(), "{command}: {text}");
         assert!(text.contains(expected.unwrap_or_default()), "{command}: {text}");
     }
 }

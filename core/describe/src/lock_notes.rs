@@ -29,14 +29,14 @@ pub fn lock_warning(node: &str, locked: &[&str]) -> Option<String> {
     let others = Vec::from_iter(locked.iter().copied().filter(|it| *it != node));
     if !others.is_empty() {
         parts.push(format!(
-            "these locked machines refuse {node} until their lock files have its new key or address: {}",
+            "if the lock files of these machines list {node}, they refuse it until you enter its new key or address: {}",
             list(others)
         ));
     }
     (!parts.is_empty()).then(|| parts.join("; "))
 }
 
-/// One note for each locked machine in whose CVLAN a node gets another key or address.
+/// One note for each locked machine whose CVLAN gets another range, or has a node that gets another key or address.
 pub(crate) fn lock_notes(before: &TenantState, after: &TenantState) -> Vec<ChangeNote> {
     let mut notes = Vec::new();
     for (id, cvlan) in &after.cvlans {
@@ -47,7 +47,25 @@ pub(crate) fn lock_notes(before: &TenantState, after: &TenantState) -> Vec<Chang
         let changes = BTreeMap::from_iter(after.nodes_in(cvlan).filter_map(|node| {
             Some((&*node.name, IdentityChange::between(before.nodes.get(&node.id)?, node)?))
         }));
-        notes.extend(locked.into_iter().filter_map(|machine| note(machine, &changes)));
+        let range = cvlan.record.ipv4;
+        let has_grown = before.cvlans.get(id).is_some_and(|old| !old.record.ipv4.contains(&range));
+        for machine in locked {
+            let widening = has_grown.then(|| {
+                format!(
+                    "this machine is locked. It sends all of {range} into the tunnel, so check that \
+                     its recovery does not need a host in that range"
+                )
+            });
+            let detail = describe_edits(machine, &changes).or(widening);
+            notes.extend(detail.map(|detail| ChangeNote {
+                kind: ResourceKind::Node.as_str().to_owned(),
+                id: machine.id.text(),
+                name: machine.name.to_string(),
+                field: String::new(),
+                code: LOCK_OUTDATED.to_owned(),
+                detail,
+            }));
+        }
     }
     notes
 }
@@ -72,29 +90,24 @@ impl IdentityChange {
     }
 }
 
-fn note(machine: &Node, changes: &BTreeMap<&str, IdentityChange>) -> Option<ChangeNote> {
+fn describe_edits(machine: &Node, changes: &BTreeMap<&str, IdentityChange>) -> Option<String> {
     let mut edits = Vec::new();
     if let Some(own) = changes.get(&*machine.name).filter(|it| !it.addresses.is_empty()) {
         edits.push(format!("add {} to the line `self`", own.addresses.join(" ")));
     }
     let peers = Vec::from_iter(changes.keys().copied().filter(|it| **it != *machine.name));
     if !peers.is_empty() {
-        edits.push(format!("update any line for {}", list(peers)));
+        edits.push(format!("update each of these peers that the file lists: {}", list(peers)));
     }
     let effect = match changes.values().all(|it| it.is_only_ipv6) {
         true => "refuses the new IPv6 addresses",
         false => "is cut off from the new addresses and keys",
     };
-    (!edits.is_empty()).then(|| ChangeNote {
-        kind: ResourceKind::Node.as_str().to_owned(),
-        id: machine.id.text(),
-        name: machine.name.to_string(),
-        field: String::new(),
-        code: LOCK_OUTDATED.to_owned(),
-        detail: format!(
+    (!edits.is_empty()).then(|| {
+        format!(
             "this machine is locked, and {effect} until its lock file lists them; {}",
             edits.join(", and ")
-        ),
+        )
     })
 }
 

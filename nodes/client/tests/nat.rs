@@ -261,6 +261,8 @@ impl<'a> Machine<'a> {
 
     fn start_cvland(&mut self, variables: &[(&str, &str)]) {
         let dir = &self.dir;
+        // A child of a killed daemon keeps its socket listening until that child has run `exec`.
+        let _ = std::fs::remove_file(dir.path().join("cvland.sock"));
         let mut cvland = self.netns.command(env!("CARGO_BIN_EXE_cvland"));
         cvland.envs(variables.iter().copied());
         cvland.stderr(File::create(dir.path().join("cvland.log")).unwrap());

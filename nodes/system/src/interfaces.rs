@@ -53,7 +53,8 @@ pub(crate) struct InterfaceAddress {
 /// A route in the kernel.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct HostRoute {
-    pub interface: String,
+    /// `None` for a reject route.
+    pub interface: Option<String>,
     pub prefix: IpNet,
     /// It has no next hop.
     pub is_on_link: bool,
@@ -279,7 +280,7 @@ mod tests {
         ] {
             let mut host = ifaces(&[("eth0", InterfaceKind::Network, address)]);
             let prefix = route.parse().unwrap();
-            host.routes.push(HostRoute { interface: "eth0".into(), prefix, is_on_link });
+            host.routes.push(HostRoute { interface: Some("eth0".into()), prefix, is_on_link });
             assert_eq!(format!("{:?}", host.own_public_networks("cvlan0")), expected, "{route}");
         }
     }

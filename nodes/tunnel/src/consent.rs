@@ -13,24 +13,22 @@ pub struct Consent {
     pub lock: Option<Arc<Lock>>,
     /// The local addresses of a machine that forwards only what it offers. Its peers are not limited.
     pub offered: Option<Arc<Lock>>,
-    /// A local default route in either table does not cover these networks.
-    pub own_networks: Arc<OwnNetworks>,
+    pub closed: Option<Arc<ClosedNetworks>>,
     /// Addresses that the lock lists for one device, and that another node has now.
     pub reassigned: Arc<BTreeSet<IpAddr>>,
 }
 
-/// The networks to which the machine is attached, as far as their addresses are public.
-#[derive(Debug, Default, PartialEq, Eq)]
-pub struct OwnNetworks {
+/// The machine's own public networks, which a default route does not cover.
+#[derive(Debug)]
+pub struct ClosedNetworks {
     pub prefixes: Vec<IpNet>,
-    /// The machine's own addresses. They reach its own ports, for which it has access rules.
-    pub host_addresses: BTreeSet<IpAddr>,
+    /// Its local addresses are the machine's own, and those of its subnet routes.
+    pub exceptions: Lock,
 }
 
-impl OwnNetworks {
-    fn has_neighbour(&self, address: IpAddr) -> bool {
-        self.prefixes.iter().any(|it| it.contains(&address))
-            && !self.host_addresses.contains(&address)
+impl ClosedNetworks {
+    fn contains(&self, address: IpAddr) -> bool {
+        self.prefixes.iter().any(|it| it.contains(&address)) && !self.exceptions.is_local(address)
     }
 }
 
@@ -52,17 +50,13 @@ impl Consent {
 
     #[inline]
     fn check_local(&self, local: IpAddr) -> Result<(), DropReason> {
-        for (table, reason) in
-            [(&self.lock, DropReason::Locked), (&self.offered, DropReason::NotOffered)]
-        {
-            let Some(table) = table else { continue };
-            let is_default_route = table.local_prefix_len(local).ok_or(reason)? == 0;
+        match (&self.lock, &self.offered, &self.closed) {
+            (Some(lock), _, _) if !lock.is_local(local) => Err(DropReason::Locked),
+            (_, Some(offered), _) if !offered.is_local(local) => Err(DropReason::NotOffered),
             // With this reason, the ICMP errors of the network's router still pass. Path MTU discovery needs them.
-            if is_default_route && self.own_networks.has_neighbour(local) {
-                return Err(DropReason::NotOffered);
-            }
+            (_, _, Some(closed)) if closed.contains(local) => Err(DropReason::NotOffered),
+            _ => Ok(()),
         }
-        Ok(())
     }
 
     /// A controller chooses the translations, so the address on the kernel's side needs its own check.

@@ -92,7 +92,7 @@ use std::time::{Duration, Instant};
 
 pub use address_plan::Conflict;
 pub use clock::uptime_ms;
-pub use consent::{Consent, OwnNetworks};
+pub use consent::{ClosedNetworks, Consent};
 pub use drops::{DropCounters, DropReason};
 pub use filter::{
     Dropped, Filter, FilterMember, FilterMemory, FilterReport, FlowRecorder, FlowScope, Port,
@@ -236,7 +236,7 @@ pub struct HostNetwork {
     pub downstream: Vec<IpNet>,
     /// The addresses of a Tailscale client. They stay outside the tunnel, even inside the CVLAN's range.
     pub tailnet: Arc<Tailnet>,
-    /// A peer's address gets no route of its own unless the machine's lock lists it.
+    /// A peer's address gets no route of its own unless the machine's lock lists it, or the peer's key.
     pub lock: Option<Arc<Lock>>,
 }
 

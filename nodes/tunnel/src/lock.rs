@@ -51,12 +51,7 @@ impl Lock {
 
     /// Returns true if this machine may have the address, or forward to it.
     pub fn is_local(&self, address: IpAddr) -> bool {
-        self.local_prefix_len(address).is_some()
-    }
-
-    /// The length of the prefix that makes the address local.
-    pub(crate) fn local_prefix_len(&self, address: IpAddr) -> Option<u8> {
-        self.longest_match(address, u8::MAX).filter(|(_, it)| it.is_local).map(|(length, _)| length)
+        self.longest_match(address, u8::MAX).is_some_and(|(_, it)| it.is_local)
     }
 
     /// Returns true if some key may use the address.

@@ -672,9 +672,12 @@ fn plan_addresses<'a>(
     prefixes: &PrefixTable,
     host: &HostNetwork,
 ) -> AddressPlan {
-    let addresses = peers.clone().flat_map(|peer| &peer.addresses).chain(&host.former_peers);
-    let addresses =
-        addresses.filter(|it| host.lock.as_ref().is_none_or(|lock| lock.is_remote(**it)));
+    let is_listed = |it: &&IpAddr| host.lock.as_ref().is_none_or(|lock| lock.is_remote(**it));
+    let addresses = peers.clone().flat_map(|peer| {
+        let has_listed_key = host.lock.as_ref().is_some_and(|it| it.has_key(&peer.public_key));
+        peer.addresses.iter().filter(move |it| has_listed_key || is_listed(it))
+    });
+    let addresses = addresses.chain(host.former_peers.iter().filter(is_listed));
     let networks = peers.flat_map(|peer| &peer.networks);
     AddressPlan::new(
         own,

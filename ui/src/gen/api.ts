@@ -185,6 +185,7 @@ import type { SiteList } from "./cvlan/v1/site";
 import type { SiteCreateRequest } from "./cvlan/v1/site";
 import type { Health } from "./cvlan/v1/sync";
 import type { LockReport } from "./cvlan/v1/sync";
+import type { AddressLimits } from "./cvlan/v1/sync";
 import type { SshReport } from "./cvlan/v1/sync";
 import type { SshState } from "./cvlan/v1/sync";
 import type { Fault } from "./cvlan/v1/sync";
@@ -265,6 +266,7 @@ export const ACCESS_WARNING: AccessWarning = { code: "", kind: "", id: "", name:
 export const ACCESS_WARNING_LIST: AccessWarningList = { items: [] };
 export const ACTIVITY: Activity = { counts: [] };
 export const ACTOR: Actor = { kind: "", id: "", name: "" };
+export const ADDRESS_LIMITS: AddressLimits = { ipv4Only: [], routed: [], routedCount: 0, closedNetworks: [] };
 export const API_KEY: ApiKey = { id: "", tenantId: "", name: "", role: "", status: "", revision: "0" };
 export const API_KEY_CREATE_RESPONSE: ApiKeyCreateResponse = { secret: "", shownOnce: false };
 export const API_KEY_LIST: ApiKeyList = { items: [], nextCursor: "" };

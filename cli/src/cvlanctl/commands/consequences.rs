@@ -155,6 +155,11 @@ impl Consequences {
              NAME` restores access",
         );
         add(
+            "a new gateway gets another key. These locked machines then refuse the devices that they list:",
+            names(self.with_effect(LOCK_OUTDATED)),
+            "",
+        );
+        add(
             "these devices lose their exit node:",
             names(self.with_effect("loses_exit")),
             ". `cvlanctl node update NAME --exit NODE` selects another one",

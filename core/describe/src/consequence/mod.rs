@@ -255,7 +255,10 @@ impl<'s> Consequences<'s> {
 
     /// The deletion of a gateway, and of its node.
     pub fn delete_gateway(&mut self, tenant: &TenantState, gateway: &Gateway) {
-        self.remove_nodes(tenant, &gateway.node.into_iter().collect(), None);
+        let node = gateway.node.into_iter().collect();
+        self.remove_nodes(tenant, &node, None);
+        // The next gateway has another key, and locks list the devices under that key.
+        self.change_identities(tenant, &node);
         self.offline_vpps_of(gateway);
     }
 

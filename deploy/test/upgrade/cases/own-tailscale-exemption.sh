@@ -42,6 +42,18 @@ for _ in upgrade restart; do
   set_firewall plain 'iifname cvlan0 tcp dport 22 accept'
 done
 
+# An upgrade at a boot: the agent starts first, then Tailscale, and then the host inserts its rule.
+start_machine late
+eventually prints 'connected to' cli late status
+set_firewall late counter
+on late ip tuntap add tailscale0 mode tun
+on late ip address add 100.101.0.2/32 dev tailscale0
+on late ip link set tailscale0 up
+on late ip route add 100.101.0.3 dev tailscale0 table 52
+[ "$FROM" = 0.4.0 ] || is_open late
+on late nft insert rule ip filter INPUT iifname cvlan0 tcp dport 22 accept
+is_closed late
+
 # The host's own rule still decides first.
 set_firewall guarded 'iifname cvlan0 ip protocol icmp accept'
 is_open guarded

@@ -207,7 +207,7 @@ impl HostsUpdater {
         }
         if let Some(lock) = shared.lock.borrow().current() {
             store.add_hosts_block(&self.block)?;
-            let mut lines = lock.hosts_lines();
+            let mut lines = lock.hosts_lines(crate::lock::is_in_ranges(&own.addresses));
             lines.retain(|line| !(shared.is_ipv6_off.get() && line.contains(':')));
             lines.truncate(2 * MACHINES_MAX);
             return Ok(table

@@ -87,15 +87,15 @@ impl<T: Tunnel> Daemon<T> {
         let subnets = self.routes.local_subnets().map(|it| it.network);
         let published = self.routes.translation.maps().map(|it| it.from);
         let is_limited = self.preferences.values.offered_routes_only;
-        let offered =
-            is_limited.then(|| Arc::new(local_table(own.chain(subnets).chain(published))));
+        let served = Vec::from_iter(own.chain(subnets).chain(published));
+        let offered = is_limited.then(|| Arc::new(local_table(served.iter().copied())));
         let lock = self.lock().map(|it| it.table.clone());
         let reassigned = self.lock().map(|it| it.reassigned_addresses(&self.map.read()));
         self.ssh.set_lock(lock.clone());
         self.tunnel.set_consent(Consent {
             lock,
             offered,
-            own_networks: self.own_networks.clone(),
+            closed: self.closed_table(&served).map(Arc::new),
             reassigned: Arc::new(reassigned.unwrap_or_default()),
         });
         self.stack.iter().for_each(|stack| stack.set_lock_file(self.lock().cloned()));
@@ -107,8 +107,7 @@ impl<T: Tunnel> Daemon<T> {
         if let Some(lock) = self.intact_lock() {
             listed_routes::narrow(&mut routes, lock, |id| self.key_of(id));
         } else if self.lock().is_some() {
-            routes.behind.clone_from(&self.routes.behind);
-            routes.rejected.clone_from(&self.routes.rejected);
+            listed_routes::narrow_as_before(&mut routes, &self.routes);
         }
         routes.behind.dedup_by_key(|it| it.network);
         routes
@@ -144,7 +143,7 @@ impl<T: Tunnel> Daemon<T> {
     }
 }
 
-fn local_table(prefixes: impl Iterator<Item = IpNet>) -> Lock {
+pub(super) fn local_table(prefixes: impl Iterator<Item = IpNet>) -> Lock {
     let mut table = Lock::default();
     prefixes.for_each(|it| table.add_local(it));
     table

@@ -36,8 +36,9 @@ impl<T: Tunnel> Daemon<T> {
                 exit.default_routes.iter().filter(|it| !lock.lists(&exit.public_key, **it));
             unlisted.extend(routes.map(|it| (it, exit)));
         }
+        unlisted.retain(|(prefix, _)| own.iter().any(|it| it.is_ipv4() == prefix.addr().is_ipv4()));
         for (prefix, router) in unlisted {
-            admission.add_mismatch(&router.name, format!("the router of {prefix}"));
+            admission.add_mismatch(&router.name, format!("its line lacks the route {prefix}"));
         }
         self.admission = Some(admission);
     }
@@ -74,6 +75,7 @@ impl<T: Tunnel> Daemon<T> {
             ..LockStatus::default()
         };
         if has_peers {
+            status.refused_routes = texts(self.routes.consent.unlisted.keys().copied());
             status.ignored_routes = texts(self.routes.consent.ignored.iter().copied());
             status
                 .refused

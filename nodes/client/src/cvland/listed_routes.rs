@@ -14,7 +14,7 @@ use cvlan_link::networks::is_internet;
 use cvlan_tunnel::PublicKey;
 use ipnet::IpNet;
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::iter::successors;
 use uuid::Uuid;
 
@@ -23,7 +23,8 @@ pub(super) fn narrow(
     lock: &LockFile,
     key_of: impl Fn(Uuid) -> Option<PublicKey>,
 ) {
-    // A standby router has no reject route for its prefix, unless the lock keeps it from being one.
+    // A router has no reject route for its prefix, unless the lock keeps it from being the router.
+    routes.rejected.extend(routes.consent.unlisted.keys().filter(|it| !is_internet(it)));
     routes.rejected.extend(routes.standby.extract_if(.., |it| !lock.allows_route(*it)));
     narrow_subnets(routes, lock, &key_of);
 
@@ -37,6 +38,17 @@ pub(super) fn narrow(
     {
         exit.internet.clear();
     }
+}
+
+/// For a damaged file, which does not say what is private. Only the routes that were ignored before stay outside the tunnel.
+pub(super) fn narrow_as_before(routes: &mut Routes, previous: &Routes) {
+    let ignored = &previous.consent.ignored;
+    let routed = BTreeSet::from_iter(previous.behind.iter().map(|it| &it.network));
+    let current = routes.behind.iter().map(|it| &it.network).chain(&routes.rejected);
+    let added = current.filter(|it| !ignored.contains(it) && !routed.contains(it));
+    routes.rejected = Vec::from_iter(BTreeSet::from_iter(added.chain(&previous.rejected).copied()));
+    routes.behind.clone_from(&previous.behind);
+    routes.consent.ignored.clone_from(ignored);
 }
 
 fn narrow_subnets(

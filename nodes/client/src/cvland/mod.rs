@@ -130,7 +130,7 @@ pub struct Daemon<T> {
     counters: Option<CounterRequests>,
     /// The host's network, not including the controllers' addresses.
     host_network: HostNetwork,
-    own_networks: Arc<tunnel::OwnNetworks>,
+    own_networks: own_networks::OwnNetworks,
     preferences: SavedPreferences,
     preference_file: PreferenceFile,
     down_until: Option<user_control::Deadline>,
@@ -246,7 +246,7 @@ impl<T: Tunnel> Daemon<T> {
             forwarding_warnings: watch::channel(Vec::new()).1,
             counters: None,
             host_network: HostNetwork::default(),
-            own_networks: Arc::default(),
+            own_networks: own_networks::OwnNetworks::default(),
             preferences: preference_file.saved.clone().unwrap_or_default(),
             preference_file,
             down_until: None,
@@ -366,9 +366,8 @@ impl<T: Tunnel> Daemon<T> {
             offers,
             has_run_0_5,
         } = config;
-        if let Some(has_run_0_5) = has_run_0_5 {
-            self.inherit_exemption(has_run_0_5).await;
-        }
+        self.coexistence.upgrade.has_run_0_5 = has_run_0_5;
+        self.inherit_exemption(now).await;
         // The first configuration after startup must be a full one, because the saved state lacks
         // some peer data.
         if base.as_ref().is_some_and(|base| !self.was_configured || !self.is_running(base)) {
@@ -563,6 +562,7 @@ impl<T: Tunnel> Daemon<T> {
         self.update_dns();
         let until_rule_expiry = self.update_filter();
         let until_tick = self.tunnel.tick(now).await;
+        self.inherit_exemption(now).await;
         self.update_host_guard();
         self.update_coexistence();
         self.save_host_state();

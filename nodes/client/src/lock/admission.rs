@@ -1,5 +1,6 @@
 //! Compares a lock file with a network map, for every address of every node. No I/O.
 
+use super::syntax::carrier_key;
 use super::{FILE, LockFile, abbreviate};
 use cvlan_link::network_map::NetworkMap;
 use std::fmt::Display;
@@ -17,7 +18,7 @@ pub struct Admission {
     /// Those of `admitted` that would also use IPv6, although the file lacks an address for that.
     pub ipv4_only: Vec<Uuid>,
     pub refused: Vec<Uuid>,
-    /// Each names a node of the file, and an address that the file lacks for it.
+    /// Each names a node of the file, and what the file lacks for it.
     mismatches: Vec<String>,
 }
 
@@ -27,7 +28,7 @@ impl Admission {
         let mut admission = Self::default();
         let unlisted_own = Vec::from_iter(own.iter().filter(|it| !lock.table.is_local(**it)));
         if let Some(address) = unlisted_own.first() {
-            admission.add_mismatch("this machine", format!("{address} in `self`"));
+            admission.add_mismatch("this machine", format!("`self` lacks {address}"));
         }
 
         let is_used = |address: &&IpAddr| own.iter().any(|it| it.is_ipv4() == address.is_ipv4());
@@ -35,7 +36,14 @@ impl Admission {
             let used = || peer.addresses.iter().filter(is_used);
             let unlisted = used().find(|it| !lock.admits_at(map, peer, **it));
             if let Some(address) = unlisted.filter(|_| lock.mentions(map, peer)) {
-                admission.add_mismatch(&peer.name, address);
+                let cause = match carrier_key(map, peer).filter(|it| lock.table.has_key(it)) {
+                    None => "unlisted key".to_owned(),
+                    Some(key) if lock.table.is_address_of(&key, *address) => {
+                        format!("{address} is listed for another device")
+                    }
+                    Some(_) => format!("its line lacks {address}"),
+                };
+                admission.add_mismatch(&peer.name, cause);
             }
             if !lock.admits(map, peer) || unlisted_own.iter().any(|it| it.is_ipv4()) {
                 admission.refused.push(peer.id);
@@ -49,8 +57,8 @@ impl Admission {
         admission
     }
 
-    pub fn add_mismatch(&mut self, node: &str, address: impl Display) {
-        self.mismatches.push(format!("{} ({address})", node.escape_debug()));
+    pub fn add_mismatch(&mut self, node: &str, cause: impl Display) {
+        self.mismatches.push(format!("{} ({cause})", node.escape_debug()));
     }
 
     /// The mismatches with their remedy; `None` if there are none.

@@ -16,9 +16,11 @@ pub use syntax::{LockFile, PeerLine, format_prefixes};
 pub use watch::{LockWatch, POLL_INTERVAL};
 
 use anyhow::{Context, Result, ensure};
+use ipnet::IpNet;
 use rustix::fs::OFlags;
 use std::fs::{self, File, Metadata};
 use std::io::{ErrorKind, Read};
+use std::net::IpAddr;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
@@ -81,6 +83,12 @@ pub fn check_directory(file: &Path) -> Result<()> {
 
 fn is_only_for_root(metadata: &Metadata) -> bool {
     metadata.uid() == 0 && metadata.mode() & 0o022 == 0
+}
+
+/// Tests whether an address is in the CVLAN. `own` are the machine's addresses, with the prefix lengths of their ranges.
+pub(crate) fn is_in_ranges(own: &[String]) -> impl Fn(IpAddr) -> bool + use<> {
+    let ranges = Vec::from_iter(own.iter().filter_map(|it| it.parse::<IpNet>().ok()));
+    move |address| ranges.iter().any(|range| range.contains(&address))
 }
 
 /// Names the first few of `count` items.

@@ -37,6 +37,7 @@ pub struct LockFile {
     remote: BTreeMap<IpNet, Vec<PublicKey>>,
     /// All devices share their gateway's key, so only the node's id tells a listed device from the next one at its address.
     devices: BTreeMap<IpAddr, Uuid>,
+    device_ids: BTreeSet<Uuid>,
     own: Vec<IpNet>,
     own_name: Option<String>,
     zone: Option<String>,
@@ -99,6 +100,7 @@ impl LockFile {
                     self.remote.entry(*prefix).or_default().push(key);
                 }
                 self.devices.extend(host_addresses(&prefixes).filter_map(|it| Some((it, device?))));
+                self.device_ids.extend(device);
                 self.peers.entry(name).or_default().extend(prefixes);
             }
         }
@@ -119,11 +121,11 @@ impl LockFile {
     /// only for its devices.
     pub fn mentions(&self, map: &NetworkMap, peer: &MapPeer) -> bool {
         self.peers.contains_key(&peer.name)
+            || self.device_ids.contains(&peer.id)
             || (peer.kind == PeerKind::Direct && self.table.has_key(&peer.public_key))
-            || peer
-                .addresses
-                .iter()
-                .any(|it| self.devices.contains_key(it) || self.admits_at(map, peer, *it))
+            || peer.addresses.iter().any(|it| {
+                self.remote.contains_key(&IpNet::from(*it)) || self.admits_at(map, peer, *it)
+            })
     }
 
     /// The addresses of listed devices that belong to other nodes.
@@ -161,22 +163,26 @@ impl LockFile {
     }
 
     /// Resolves a short or a full name.
-    pub fn resolve(&self, name: &str) -> Option<Vec<IpAddr>> {
+    pub fn resolve(&self, name: &str, is_in_cvlan: impl Fn(IpAddr) -> bool) -> Option<Vec<IpAddr>> {
         let name = name.trim_end_matches('.').to_ascii_lowercase();
         let label = match name.split_once('.') {
             Some((label, zone)) => (self.zone.as_deref() == Some(zone)).then_some(label)?,
             None => &name,
         };
         let own = (self.own_name.as_deref() == Some(label)).then_some(&self.own);
-        Some(host_addresses(own.or(self.peers.get(label))?).collect())
+        Some(named_addresses(own.or(self.peers.get(label))?, &is_in_cvlan))
     }
 
     /// Without a zone there are no names.
-    pub fn hosts_lines(&self) -> Vec<String> {
+    pub fn hosts_lines(&self, is_in_cvlan: impl Fn(IpAddr) -> bool) -> Vec<String> {
         let Some(zone) = &self.zone else { return Vec::new() };
         let all = self.own_name.iter().map(|name| (name, &self.own)).chain(&self.peers);
         all.filter(|(name, _)| is_hosts_name(&format!("{name}.{zone}")))
-            .flat_map(|(name, it)| host_addresses(it).map(move |at| format!("{at} {name}.{zone}")))
+            .flat_map(|(name, it)| {
+                named_addresses(it, &is_in_cvlan)
+                    .into_iter()
+                    .map(move |at| format!("{at} {name}.{zone}"))
+            })
             .collect()
     }
 }
@@ -224,7 +230,7 @@ pub fn format_prefixes(prefixes: &[IpNet]) -> String {
     Vec::from_iter(prefixes.iter().map(format)).join(" ")
 }
 
-fn carrier_key(map: &NetworkMap, peer: &MapPeer) -> Option<PublicKey> {
+pub(super) fn carrier_key(map: &NetworkMap, peer: &MapPeer) -> Option<PublicKey> {
     Some(if peer.kind == PeerKind::Device { map.gateway()?.public_key } else { peer.public_key })
 }
 
@@ -247,6 +253,14 @@ fn is_host(prefix: &IpNet) -> bool {
 fn host_addresses(prefixes: &[IpNet]) -> impl Iterator<Item = IpAddr> {
     let hosts = || prefixes.iter().filter(|it| is_host(it)).map(IpNet::addr);
     hosts().find(IpAddr::is_ipv4).into_iter().chain(hosts().find(IpAddr::is_ipv6))
+}
+
+/// An address from before a change of range would lead outside the tunnel, so the CVLAN's current addresses displace it.
+/// A line without any may name a host behind a router.
+fn named_addresses(prefixes: &[IpNet], is_in_cvlan: &dyn Fn(IpAddr) -> bool) -> Vec<IpAddr> {
+    let current = prefixes.iter().copied().filter(|it| is_host(it) && is_in_cvlan(it.addr()));
+    let current = Vec::from_iter(current);
+    host_addresses(if current.is_empty() { prefixes } else { &current }).collect()
 }
 
 fn words(line: &str) -> Vec<&str> {
@@ -303,10 +317,25 @@ mod tests {
         for line_end in ["\n", "\r\n", "\r"] {
             let file = parse(&text.replace('\n', line_end)).unwrap();
             let expected = ["10.0.0.3 db", "10.0.0.4 self", "10.0.0.2 web", "fd00::2 web"];
-            assert_eq!(file.hosts_lines(), expected.map(|it| format!("{it}.office.internal")));
-            let found =
-                ["web", "DB.office.internal.", "web.example.org"].map(|it| file.resolve(it));
+            assert_eq!(
+                file.hosts_lines(|_| true),
+                expected.map(|it| format!("{it}.office.internal"))
+            );
+            let found = ["web", "DB.office.internal.", "web.example.org"]
+                .map(|it| file.resolve(it, |_| true));
             assert_eq!(found.map(|it| it.map(|it| it.len())), [Some(2), Some(1), None]);
+        }
+    }
+
+    #[test]
+    fn a_name_has_no_address_of_a_former_range() {
+        let file =
+            parse("self 10.1.0.3\nweb KEY 10.0.0.2 10.1.0.2 fd00::2\nprinter KEY 192.168.1.9")
+                .unwrap();
+        let ranges = ["10.1.0.3/24".to_owned()];
+        for (name, expected) in [("web", "10.1.0.2"), ("printer", "192.168.1.9")] {
+            let found = file.resolve(name, crate::lock::is_in_ranges(&ranges));
+            assert_eq!(found, Some(vec![expected.parse().unwrap()]));
         }
     }
 

@@ -33,7 +33,10 @@ pub async fn run(daemon: &DaemonLocation, host: &str, port: u16) -> Result<()> {
         }
     };
     let resolved = match LockWatch::new(lock::FILE).current() {
-        Some(lock) => lock.resolve(host).map(|addresses| (host.to_owned(), addresses)),
+        Some(lock) => {
+            let is_in_cvlan = lock::is_in_ranges(&status.unwrap_or_default().addresses);
+            lock.resolve(host, is_in_cvlan).map(|addresses| (host.to_owned(), addresses))
+        }
         None => status.and_then(|status| machine(&status, host)),
     };
     let (host, addresses) = resolved.unwrap_or_else(|| (host.to_owned(), Vec::new()));

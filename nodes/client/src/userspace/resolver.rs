@@ -67,7 +67,7 @@ impl Resolver {
     ) -> io::Result<Vec<IpAddr>> {
         let name = host.strip_suffix('.').unwrap_or(host).to_ascii_lowercase();
         if let Some(lock) = self.stack.lock_file() {
-            return match lock.resolve(&name) {
+            return match lock.resolve(&name, |address| self.stack.is_tunneled(address)) {
                 Some(addresses) => Ok(addresses),
                 None => system.lookup(host).await,
             };

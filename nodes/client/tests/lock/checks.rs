@@ -32,7 +32,9 @@ fn no_check_passes_while_the_file_lacks_a_key_or_an_address() {
     controller.ctl("-t acme cvlan update office --ipv6 fd20::/64 --yes");
     let [web, db] = enrol(&controller, &token, &hosts, ["web", "db"]);
     lock(&db, "on web");
-    let sound = fs::read_to_string(db.netns.lock_dir().join("lock")).unwrap();
+    // A line may have any name.
+    let sound =
+        fs::read_to_string(db.netns.lock_dir().join("lock")).unwrap().replace("web ", "www ");
     let line = web.cli(&["lock", "line"]);
     let key = line.split(' ').nth(1).unwrap();
 
@@ -93,8 +95,12 @@ fn an_omitted_route_is_ignored_and_a_listed_one_never_leaves_the_tunnel() {
     assert!(!is_tunneled("192.168.7.10") && passes_check(&db));
 
     controller.ctl("-t acme route update 192.168.7.0/24 --new-via spare");
-    wait_for_status(&db, "spare (the router of 192.168.7.9/32)");
+    wait_for_status(&db, "spare (its line lacks the route 192.168.7.9/32)");
     assert!(is_tunneled(BACKUP) && !db.netns.pings(BACKUP) && !passes_check(&db));
+
+    controller.ctl("-t acme route update 192.168.7.0/24 --new-via db");
+    wait_for_status(&db, "own settings do not let it forward");
+    assert!(is_tunneled(BACKUP) && !passes_check(&db));
 
     write_lock(db.netns, "oops", 0o644);
     wait_for_status(&db, "damaged");

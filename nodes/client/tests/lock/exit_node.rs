@@ -3,6 +3,7 @@
 use super::{WEBSITE, assert_dropped, enrol, hosts, lan, lock, wait_for_status};
 use crate::dns_kit::sysctl;
 use crate::namespaces::{ip, wait_for};
+use crate::rules::connect;
 use crate::user_control::wait_for_text;
 use crate::{Controller, net};
 
@@ -26,10 +27,6 @@ fn an_exit_node_forwards_to_its_own_networks_only_with_a_subnet_route() {
     controller.ctl("-t acme route add 0.0.0.0/0 --via gw");
     controller.ctl("-t acme route add ::/0 --via gw");
     wait_for("gw is the exit node", || laptop.cli(&["exit", "gw"]).is_empty());
-    let ruleset = || {
-        let output = gw.netns.command("nft").args(["list", "ruleset"]).output().unwrap();
-        String::from_utf8(output.stdout).unwrap()
-    };
 
     // Each printer is on the internet until the provider gives its prefix to the home.
     let printers = ["2001:db8:7::9", "198.51.100.9"];
@@ -39,13 +36,17 @@ fn an_exit_node_forwards_to_its_own_networks_only_with_a_subnet_route() {
         add(&home.0, &format!("{printer}/{}", own.split_once('/').unwrap().1));
         laptop.netns.wait_until_reachable(printer);
         add(&hosts[0].0, own);
-        wait_for_text(network, ruleset);
         wait_for_status(&gw, network);
         gw.netns.wait_until_reachable(printer);
-        assert!(!laptop.netns.pings(printer));
+        assert_dropped(laptop.netns, printer, &gw, "not_offered");
+        assert!(connect(laptop.netns, printer).unwrap_err().contains("refused"));
         let why = || controller.ctl(&format!("-t acme why laptop {printer}"));
         wait_for_text(&format!("does not forward to its own network {network}"), why);
     }
+
+    // A DHCPv6 client reserves its delegated prefix with such a route.
+    ip(&format!("-n {} route add unreachable 2001:db8:7::/56", hosts[0].0));
+    wait_for_status(&gw, "2001:db8:7::/56");
 
     controller.ctl("-t acme route add 198.51.100.0/24 --via gw");
     laptop.netns.wait_until_reachable(printers[1]);

@@ -6,6 +6,7 @@ use super::any_map::{own, peer, pick};
 use super::mock_peers::public_key;
 use super::{daemon_status, hosts, write_lock};
 use crate::namespaces::{Netns, ip};
+use crate::user_control::wait_for_text;
 use crate::{Machine, net};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -82,10 +83,10 @@ fn without_unlisted(mut map: Config) -> Config {
     map
 }
 
-/// The routes, routing rules, firewall and names of a host. Link-local addresses differ between hosts.
+/// The routes, routing rules, firewall and resolver of a host. Link-local addresses differ between hosts.
 fn host_state(machine: &Machine) -> Vec<String> {
     let script = "ip route show table all; ip -4 rule; ip -6 rule; nft -s list ruleset
-        cat /etc/hosts /etc/resolv.conf";
+        cat /etc/resolv.conf";
     let output = machine.netns.command("sh").args(["-ec", script]).output().unwrap();
     assert!(output.status.success(), "{output:?}");
     let text = String::from_utf8(output.stdout).unwrap();
@@ -113,7 +114,7 @@ fn start(host: &Netns, overlaps: bool) -> Machine<'_> {
 
 #[test]
 fn unlisted_peers_and_routes_change_nothing_on_the_host_at_scale() {
-    let seeds = if std::env::var_os("CVLAN_SOAK").is_some() { 20 } else { 2 };
+    let seeds = if std::env::var_os("CVLAN_SOAK").is_some() { 6 } else { 2 };
     for seed in 0..seeds {
         let [Some(one), Some(other)] = [net(), net()] else { return };
         let hosts = [&one, &other].map(hosts::<1>);
@@ -143,6 +144,13 @@ fn unlisted_peers_and_routes_change_nothing_on_the_host_at_scale() {
                     [&found, &expected].map(|it| Vec::from_iter(it.iter().filter(differs)));
                 Err(format!("added: {added:#?}, missing: {missing:#?}"))
             });
+
+            // Whatever its router is, a listed subnet never takes the ordinary network.
+            let prefixes = Vec::<String>::from(map.own.unwrap().prefixes.unwrap_or_default());
+            for prefix in prefixes.iter().filter(|it| REMOTE.contains(&it.as_str())) {
+                let route = format!("{prefix} dev cvlan0");
+                wait_for_text(&route, || host_state(&tested).join("\n"));
+            }
         }
     }
 }

@@ -354,6 +354,10 @@ pub struct LockStatus {
     #[prost(string, repeated, tag = "7")]
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ignored_routes: Vec<String>,
+    /// The routes through this machine that the line `self` omits. Omitted with the peers.
+    #[prost(string, repeated, tag = "8")]
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub refused_routes: Vec<String>,
 }
 
 /// A route of this machine, and the nodes that may use it. Tools print it as JSON.

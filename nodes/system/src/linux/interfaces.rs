@@ -58,7 +58,8 @@ pub fn interfaces_read() -> io::Result<Interfaces> {
     macs.sort_by_key(|(other, _)| *other);
     let mac = macs.first().map(|(_, mac)| *mac).unwrap_or_default();
     let is_local = |name: &String| kinds.get(name).is_some_and(|it| *it != InterfaceKind::Tunnel);
-    let routes = upstream::routes().filter(|route| is_local(&route.interface)).collect();
+    let routes =
+        upstream::routes().filter(|route| route.interface.as_ref().is_none_or(is_local)).collect();
     Ok(Interfaces { addresses, mac, routers, routes })
 }
 

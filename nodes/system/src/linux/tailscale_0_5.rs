@@ -1,4 +1,4 @@
-//! Repeats the decision of version 0.5 on its exemption from Tailscale's firewall, once, for an upgrade. No I/O.
+//! Repeats the decision of version 0.5 on its exemption from Tailscale's firewall, during an upgrade. No I/O.
 //!
 //! That version stored no decision, and removed its rules when it stopped. It withheld the exemption if an earlier rule
 //! seemed to accept only a part of the CVLAN's packets. This file must give the same result, also where that result is a

@@ -47,7 +47,7 @@ pub(super) fn routers() -> Vec<(String, IpAddr)> {
     ipv4.chain(lines(ROUTES_IPV6).filter_map(|line| router_ipv6(&line))).collect()
 }
 
-/// The routes that lead somewhere.
+/// For IPv4, only those of the main table.
 pub(super) fn routes() -> impl Iterator<Item = HostRoute> {
     let ipv4 = lines(ROUTES_IPV4).filter_map(|line| route_ipv4(&line));
     ipv4.chain(lines(ROUTES_IPV6).filter_map(|line| route_ipv6(&line)))
@@ -72,12 +72,10 @@ fn route_ipv6(line: &str) -> Option<HostRoute> {
 }
 
 fn host_route(interface: &str, prefix: IpNet, flags: &str) -> Option<HostRoute> {
-    let flags = u32::from_str_radix(flags, 16).ok().filter(|it| it & RTF_REJECT == 0)?;
-    Some(HostRoute {
-        interface: interface.to_owned(),
-        prefix,
-        is_on_link: flags & RTF_GATEWAY == 0,
-    })
+    // A reject route has a placeholder instead of an interface.
+    let interface = (!["lo", "*"].contains(&interface)).then(|| interface.to_owned());
+    let is_on_link = interface.is_some() && u32::from_str_radix(flags, 16).ok()? & RTF_GATEWAY == 0;
+    Some(HostRoute { interface, prefix, is_on_link })
 }
 
 /// Returns true if this machine has a default route that does not go through `ifname`.

@@ -10,6 +10,7 @@ use std::net::{IpAddr, Ipv4Addr};
 const LOCK_DROPS_MAX: usize = 16;
 /// Maximum number of refusals for one series of received packets.
 pub(super) const REFUSALS_MAX: usize = 256;
+const ICMP_BURST: u64 = 50;
 
 /// Packets between two addresses that the lock has refused.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -53,16 +54,28 @@ impl Plane {
         }
     }
 
-    /// Builds the TCP reset or ICMP error for a packet that the lock has refused, so that the peer's program can try another
+    /// Builds the TCP reset or ICMP error for a packet without consent, so that the peer's program can try another
     /// address at once. A key that the lock omits gets no reply.
     #[cold]
     pub(super) fn build_refusal(&self, peer: &PeerState, packet: &[u8]) -> Option<Vec<u8>> {
         let (source, to, _) = addresses(packet)?;
         let table = self.peers();
-        let is_listed = table.consent.lock.as_ref()?.has_key(&peer.key);
+        let is_listed = table.consent.lock.as_ref().is_none_or(|lock| lock.has_key(&peer.key));
         let is_unicast = !to.is_multicast() && to != Ipv4Addr::BROADCAST && !source.is_multicast();
-        (is_listed && is_unicast && table.is_source_of(source, peer))
-            .then(|| reject_route_reply(packet))?
+        if !is_listed || !is_unicast || !table.is_source_of(source, peer) {
+            return None;
+        }
+        let is_tcp = matches!(content(packet)?, Content::Tcp { .. });
+        (is_tcp || self.take_icmp_token()).then(|| reject_route_reply(packet))?
+    }
+
+    /// Limits ICMP errors to one for each millisecond, after a burst (RFC 4443, 2.4).
+    fn take_icmp_token(&self) -> bool {
+        let now_ms = self.now_ms();
+        let take = |full_at_ms: u64| {
+            (full_at_ms < now_ms + ICMP_BURST).then(|| full_at_ms.max(now_ms) + 1)
+        };
+        self.icmp_bucket_full_ms.fetch_update(Relaxed, Relaxed, take).is_ok()
     }
 
     /// These are the only packets that leave with an unlisted address. They contain nothing but the peer's own data.

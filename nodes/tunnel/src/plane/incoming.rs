@@ -41,7 +41,7 @@ struct Series {
     source: Option<(IpAddr, bool)>,
     /// The last inner source and destination that had the [`crate::Consent`].
     admitted: Option<[IpAddr; 2]>,
-    /// The replies to packets that the lock has refused. They wait for the end of the series, which may confirm the session.
+    /// The replies to packets without that consent. They wait for the end of the series, which may confirm the session.
     refusals: Vec<Vec<u8>>,
 }
 
@@ -259,7 +259,7 @@ impl Plane {
         }
         if series.admitted != Some([source, to]) {
             let verdict = self.peers().consent.check(&series.peer.key, source, to);
-            if verdict == Err(DropReason::Locked) && series.refusals.len() < REFUSALS_MAX {
+            if verdict.is_err() && series.refusals.len() < REFUSALS_MAX {
                 series.refusals.extend(self.build_refusal(&series.peer, packet));
             }
             verdict.inspect_err(|reason| self.record_lock_drop(*reason, packet))?;

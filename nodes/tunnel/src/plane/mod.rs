@@ -56,7 +56,7 @@ use peers::PeerTable;
 use socket::{Arrival, is_gso_error};
 use std::io;
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::sync::mpsc::{Receiver, Sender, SyncSender, channel, sync_channel};
 use std::sync::{Arc, OnceLock};
 use std::thread::{Builder, JoinHandle};
@@ -104,6 +104,8 @@ pub(crate) struct Plane {
     pub socket: Socket,
     pub drops: DropCounters,
     lock_drops: Mutex<Vec<LockDrop>>,
+    /// When the token bucket for the lock's ICMP errors is full again.
+    icmp_bucket_full_ms: AtomicU64,
     output: Output,
     dns_hook: OnceLock<Arc<dyn DnsHook>>,
     ident_hook: OnceLock<Arc<dyn IdentHook>>,
@@ -187,6 +189,7 @@ impl Plane {
             socket,
             drops: DropCounters::default(),
             lock_drops: Mutex::default(),
+            icmp_bucket_full_ms: AtomicU64::new(0),
             output,
             dns_hook: OnceLock::new(),
             ident_hook: OnceLock::new(),

@@ -36,6 +36,7 @@ const LEGACY_CAUSE: &str = "cvland cannot change rules of iptables-legacy; set T
 pub(super) struct CoexistenceHandle {
     networks: watch::Sender<Networks>,
     pub warnings: watch::Sender<Vec<Warning>>,
+    pub upgrade: upgrade::Upgrade,
 }
 
 /// The task that maintains the exemption.

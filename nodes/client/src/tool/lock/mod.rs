@@ -111,6 +111,12 @@ async fn check_against_map(daemon: &DaemonLocation) -> Result<()> {
         if let Some(mismatch) = status.warnings.iter().find(|it| it.code == LOCK_MISMATCH) {
             bail!("{}", mismatch.detail);
         }
+        ensure!(
+            lock.refused_routes.is_empty(),
+            "the controller routes {} through this machine, but the line `self` of {FILE} omits that; \
+             add the prefix, or have the route deleted",
+            lock::abbreviate(&lock.refused_routes, lock.refused_routes.len())
+        );
         // A machine without a network map has no peers to compare.
         if lock.is_compared || status.addresses.is_empty() {
             return Ok(());

@@ -66,16 +66,28 @@ impl LockCheck<'_> {
         }
     }
 
-    /// Returns a broken link if the destination is in a network of its exit node, which therefore does not forward to it.
+    /// Returns a link if the destination is, or may be, in a network of its exit node, which then does not forward to it.
     pub(super) fn check_exit(&self, destination: &End<'_>) -> Option<LinkStatus> {
-        let exit = destination.node.filter(|_| destination.prefix.is_none())?;
-        let report = self.live?.streams.lock_report(exit.id)?;
+        let works = destination.network.as_ref().is_some_and(|it| !it.is_broken());
+        let exit = destination.node.filter(|_| works && destination.prefix.is_none())?;
+        let via = &exit.name;
         let own = exit.endpoints.iter().filter_map(|it| it.parse::<SocketAddr>().ok());
         let own = Vec::from_iter(own.map(|it| IpNet::from(it.ip())));
-        let asked = || destination.asked.iter().filter(|it| !own.contains(it));
-        let network = parse(&report.limits.as_ref()?.closed_networks)
-            .find(|network| asked().any(|it| network.contains(it)))?;
-        let via = &exit.name;
+        let is_asked = |network: &IpNet| {
+            destination.asked.iter().any(|it| network.contains(it) && !own.contains(it))
+        };
+
+        let report = self.live.and_then(|app| app.streams.lock_report(exit.id));
+        let Some(limits) = report.as_ref().and_then(|it| it.limits.as_ref()) else {
+            own.iter().filter_map(largest_site).find(is_asked)?;
+            return Some(doubtful(
+                format!(
+                    "the destination is near the exit node {via}, which may not forward to its own networks"
+                ),
+                format!("`cvlancli status` on {via} lists them"),
+            ));
+        };
+        let network = parse(&limits.closed_networks).find(is_asked)?;
         Some(broken(
             format!("the exit node {via} does not forward to its own network {network}"),
             format!("add a subnet route: `cvlanctl route add {network} --via {via}`"),
@@ -122,4 +134,9 @@ fn check_subnet(limits: Option<&AddressLimits>, router: &Node, far: &End<'_>) ->
 
 fn parse(prefixes: &[String]) -> impl Iterator<Item = IpNet> {
     prefixes.iter().filter_map(|it| it.parse().ok())
+}
+
+/// The prefix around an address that a provider usually assigns to one site, at most.
+fn largest_site(address: &IpNet) -> Option<IpNet> {
+    IpNet::new(address.addr(), if address.addr().is_ipv4() { 16 } else { 48 }).ok()
 }
