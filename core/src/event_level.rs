@@ -161,6 +161,7 @@ fn later_level(body: &Body) -> u32 {
             Some(system_event::Kind::HistoryTrimmed(_)) => HISTORY_LEVEL,
             Some(system_event::Kind::NoiseKeyImported(_)) => LEVEL_9,
             Some(system_event::Kind::LedgerCompleted(_)) => LEVEL_10,
+            Some(system_event::Kind::Readmitted(_)) => LEVEL_12,
             Some(
                 system_event::Kind::TimeSetBack(_)
                 | system_event::Kind::CaReplaced(_)

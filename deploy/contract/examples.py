@@ -202,6 +202,7 @@ def change_cluster(admin: Client, programs: Programs) -> None:
     until("the second controller leads", lambda: admin.send("leaderTransfer", {"to": "second"}).ok)
     until("the first controller leads", lambda: admin.send("leaderTransfer", {"to": "1"}).ok)
     second.call("memberDelete")
+    admin.call("clusterReadmit", {"all": True})
     # The open connection outlives the certificate that it was verified with.
     admin.call("caRotate")
     admin.call("caRetire", {"force": True})

@@ -28,6 +28,8 @@ operations! {
     CaRotate: POST "/cluster/ca" Requires(ClusterWrite, Cluster), () => NO_CONTENT () [event: "system.ca_replaced"];
     /// Stops trusting the former certificate authority.
     CaRetire: POST "/cluster/ca/retire" Requires(ClusterWrite, Cluster), CaRetireRequest => NO_CONTENT () [event: "system.ca_retired"];
+    /// Lets a machine, vrouter or controller return whose certificate was too old before the upgrade to 0.6.
+    ClusterReadmit: POST "/cluster/readmit" Requires(ClusterWrite, Cluster), ReadmitRequest => NO_CONTENT () [event: "system.readmitted"];
     /// Replaces the cluster key.
     ClusterKeyRotate: POST "/cluster/key" Requires(ClusterWrite, Cluster), () => NO_CONTENT () [event: "system.cluster_key_replaced"];
     /// Returns the diagnostic files of each voter, by controller and file name.

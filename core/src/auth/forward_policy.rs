@@ -308,6 +308,7 @@ mod tests {
             }),
             Command::System(SystemCommand::CaReplace(Default::default())),
             Command::System(SystemCommand::CaRetire { force: false }),
+            Command::System(SystemCommand::Readmit { name: None }),
             Command::System(SystemCommand::KeyReplace(Default::default())),
         ]
     }
@@ -468,6 +469,7 @@ mod tests {
     const INDEXES: &[&str] = &[
         "0.0 system.bootstrap",
         "0.1 system.advertise",
+        "0.10 system.readmit",
         "0.2 system.fact",
         "0.4 system.ca_replace",
         "0.5 system.ca_learn",

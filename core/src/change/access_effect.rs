@@ -410,6 +410,7 @@ impl AffectsAccess for SystemCommand {
             | Self::CaReplace(_)
             | Self::CaLearn { .. }
             | Self::CaRetire { .. }
+            | Self::Readmit { .. }
             | Self::KeyReplace(_)
             | Self::NoiseKeyImport(_)
             | Self::CompleteLedger { .. } => Unchanged,

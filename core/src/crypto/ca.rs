@@ -11,8 +11,8 @@ use crate::event::{timestamp, timestamp_ms};
 use crate::id::{MemberId, NodeId, VRouterId};
 use crate::machine::Unreadable;
 use crate::rejection::Rejection;
+use crate::state::State;
 use crate::state::saved_row::{id, raw};
-use crate::state::{Node, State, TenantState};
 use cvlan_proto::v1::{self, CaPins, CaRecord, CaWaiting, Sealed, system_event::Kind};
 use imbl::OrdSet;
 use serde::{Deserialize, Serialize};
@@ -27,9 +27,6 @@ pub const KEY_PURPOSE: &str = "cvlan-ca-key-v1";
 const RETIRED_MAX: usize = 4;
 /// Maximum number of machines, vrouters and cluster members named in a rejection.
 const NAMED_MAX: usize = 5;
-/// A machine's certificate is valid for a year, and controllers renew it up to a week later. A
-/// machine that was offline for longer needs a new token.
-const OFFLINE_MAX_MS: u64 = (365 + 7) * 24 * 3_600_000;
 
 /// The CAs that succeeded the first one. `Default` means that the cluster still has its first CA.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -132,14 +129,14 @@ pub(crate) fn learn(state: &State, learner: CaLearner) -> Option<Kind> {
     (is_new && learner.is_known(state)).then_some(Kind::CaLearned(learned))
 }
 
-pub(crate) fn retire(state: &State, force: bool, now_ms: u64) -> Result<Kind, Rejection> {
+pub(crate) fn retire(state: &State, force: bool) -> Result<Kind, Rejection> {
     if state.system.ca.former.is_none() {
         return Err(Rejection::conflict(
             "ca_not_replaced",
             "only one certificate authority is trusted, so there is none to retire",
         ));
     }
-    let (count, first) = state.ca_waiting(now_ms, NAMED_MAX);
+    let (count, first) = state.ca_waiting(NAMED_MAX);
     if count > 0 && !force {
         let names: Vec<String> =
             first.iter().map(|waiting| format!("{} {}", waiting.kind, waiting.name)).collect();
@@ -162,7 +159,7 @@ pub(crate) fn retire(state: &State, force: bool, now_ms: u64) -> Result<Kind, Re
 impl State {
     /// Returns how many controllers, vrouters and machines trust only the former CA, and the first
     /// few of them.
-    pub fn ca_waiting(&self, now_ms: u64, first: usize) -> (usize, Vec<CaWaiting>) {
+    pub fn ca_waiting(&self, first: usize) -> (usize, Vec<CaWaiting>) {
         let ca = &self.system.ca;
         if ca.former.is_none() {
             return (0, Vec::new());
@@ -190,9 +187,6 @@ impl State {
         for tenant in self.tenants.values() {
             for node in tenant.nodes.values().filter(|node| is_new(node.id.0)) {
                 let Some(enrolment) = &node.enrolment else { continue };
-                if has_expired_certificate(tenant, node, now_ms) {
-                    continue;
-                }
                 add(&|| CaWaiting {
                     tenant: tenant.record.slug.to_string(),
                     online: tenant.presence.get(&node.id).is_some_and(|last| last.online),
@@ -207,24 +201,10 @@ impl State {
         }
         (count, found)
     }
-
-    /// Returns true once all certificates of the former CA have expired and nothing depends on it.
-    pub fn former_ca_has_expired(&self, now_ms: u64) -> bool {
-        let replaced = self.system.ca.former.as_ref().map(|former| former.replaced_ms);
-        replaced.is_some_and(|at| now_ms >= at + OFFLINE_MAX_MS)
-            && self.ca_waiting(now_ms, 0).0 == 0
-    }
 }
 
 fn waiting(kind: &str, id: String, name: String, version: String) -> CaWaiting {
     CaWaiting { kind: kind.to_owned(), id, name, version, ..CaWaiting::default() }
-}
-
-/// Returns true if the node's certificate has expired, so that it needs a new token anyway.
-fn has_expired_certificate(tenant: &TenantState, node: &Node, now_ms: u64) -> bool {
-    let last = tenant.presence.get(&node.id);
-    let since_ms = last.map_or(node.created_ms, |last| last.since_ms);
-    !last.is_some_and(|last| last.online) && now_ms >= since_ms.saturating_add(OFFLINE_MAX_MS)
 }
 
 pub(crate) fn apply_replaced(state: &mut State, event: &v1::CaReplaced, time_ms: u64) {
@@ -313,12 +293,7 @@ mod tests {
     }
 
     fn names(w: &World) -> Vec<String> {
-        w.state
-            .ca_waiting(w.now_ms, 9)
-            .1
-            .into_iter()
-            .map(|w| format!("{} {}", w.kind, w.name))
-            .collect()
+        w.state.ca_waiting(9).1.into_iter().map(|w| format!("{} {}", w.kind, w.name)).collect()
     }
 
     fn saved(state: &State) -> Vec<u8> {
@@ -403,18 +378,15 @@ mod tests {
     }
 
     #[test]
-    fn former_ca_expires_with_its_last_certificate() {
+    fn offline_machine_needs_the_former_ca_for_years() {
         let mut w = given();
         w.register(machine(1)).unwrap();
         let second = replacement(&w, 2);
         w.ok(second);
         w.ok(learn(CaLearner::Member(MemberId::FOUNDER)));
         assert_eq!(names(&w), ["node web"]);
-        let ended = |w: &World| w.state.former_ca_has_expired(w.now_ms);
-        w.now_ms += OFFLINE_MAX_MS - 1;
-        assert_eq!((names(&w).len(), ended(&w)), (1, false));
-        w.now_ms += 1;
-        assert_eq!((names(&w).len(), ended(&w)), (0, true));
+        w.now_ms += 1_000 * 24 * 3_600_000;
+        assert_eq!(w.code(retire(false)), "ca_needed");
     }
 
     #[test]

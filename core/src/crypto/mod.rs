@@ -4,4 +4,5 @@ pub mod ca;
 pub mod cluster_key;
 pub mod noise_key;
 pub mod public_key;
+pub mod readmission;
 pub mod seal;

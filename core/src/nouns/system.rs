@@ -6,9 +6,12 @@ use crate::auth::forward_policy::TrustedSender;
 use crate::crypto::ca::{self, CaLearner, CaReplacement};
 use crate::crypto::cluster_key::{self, KeyReplacement, Secret, SecretOf};
 use crate::crypto::noise_key;
+use crate::crypto::readmission;
 use crate::crypto::seal::clear;
 use crate::effects::{Effects, EventOrigin};
-use crate::event::{Fact, HISTORY_LEVEL, LEVEL_7, LEVEL_10, Stamp, timestamp, timestamp_ms};
+use crate::event::{
+    Fact, HISTORY_LEVEL, LEVEL_7, LEVEL_10, LEVEL_12, Stamp, timestamp, timestamp_ms,
+};
 use crate::id::{Epoch, Key, MemberId, Seq, TenantId, UserId};
 use crate::log_time;
 use crate::machine::{CLOCK_SKEW_MAX_MS, Context, SystemFact, Unreadable};
@@ -16,8 +19,8 @@ use crate::member;
 use crate::meta::Meta;
 use crate::noun::Noun;
 use crate::rejection::{Rejection, level_needed};
-use crate::state::saved_row::array;
-use crate::state::{Member, State};
+use crate::state::saved_row::{array, id, raw};
+use crate::state::{Member, Readmission, State};
 use crate::user;
 use cvlan_proto::v1::{self, JwtKey, Sealed, event::Body, system_event::Kind};
 use serde::{Deserialize, Serialize};
@@ -65,6 +68,11 @@ pub enum SystemCommand {
         tenant_events: u64,
         #[serde(with = "crate::proto_serde")]
         part: v1::LedgerCompleted,
+    },
+    /// Allows the renewal of a certificate that was too old for version 0.5. Requires feature level 12.
+    Readmit {
+        /// The name or id of its holder; `None` means all.
+        name: Option<String>,
     },
 }
 
@@ -205,7 +213,14 @@ impl Noun for SystemCommand {
                 Some(learned) => learned,
                 None => return Ok(Vec::new()),
             },
-            Self::CaRetire { force } => ca::retire(state, *force, context.time_ms)?,
+            Self::CaRetire { force } => ca::retire(state, *force)?,
+            Self::Readmit { name } => {
+                level_needed(context.level, LEVEL_12)?;
+                match readmission::decide(state, name.as_deref())? {
+                    Some(readmitted) => Kind::Readmitted(readmitted),
+                    None => return Ok(Vec::new()),
+                }
+            }
         };
         Ok(vec![fact(kind)])
     }
@@ -225,6 +240,7 @@ impl Noun for SystemCommand {
             Self::KeyReplace(_) => (TrustedSender::User, "system.key_replace"),
             Self::NoiseKeyImport(_) => (TrustedSender::User, "system.noise_key_import"),
             Self::CompleteLedger { .. } => (TrustedSender::None, "system.complete_ledger"),
+            Self::Readmit { .. } => (TrustedSender::User, "system.readmit"),
         }
     }
 
@@ -234,6 +250,9 @@ impl Noun for SystemCommand {
             let is_raise = matches!(event.kind, Some(Kind::FeatureLevelRaised(_)));
             system.skipped_level_10 |=
                 is_raise && system.feature_level < LEVEL_10 && level > LEVEL_10;
+            if is_raise && system.feature_level < LEVEL_12 && level >= LEVEL_12 {
+                system.readmission.cutoff_ms = stamp.time_ms;
+            }
             system.feature_level = level;
         }
         match &event.kind {
@@ -263,7 +282,12 @@ impl Noun for SystemCommand {
                 };
                 system.checkpoints.push(record);
             }
-            Some(Kind::TimeSetBack(e)) => log_time::clamp_times(state, set_back_to_ms(e)),
+            Some(Kind::TimeSetBack(e)) => {
+                let to_ms = set_back_to_ms(e);
+                system.readmission.cutoff_ms = system.readmission.cutoff_ms.min(to_ms);
+                log_time::clamp_times(state, to_ms);
+            }
+            Some(Kind::Readmitted(e)) => readmission::apply(&mut system.readmission, e),
             Some(Kind::CaReplaced(e)) => ca::apply_replaced(state, e, stamp.time_ms),
             Some(Kind::CaLearned(e)) => ca::apply_learned(state, e),
             Some(Kind::NoiseKeyImported(e)) => noise_key::apply_imported(system, e),
@@ -291,6 +315,7 @@ impl Noun for SystemCommand {
                 | Kind::TimeSetBack(_)
                 | Kind::CaReplaced(_)
                 | Kind::CaLearned(_)
+                | Kind::Readmitted(_)
                 | Kind::CaRetired(_)
                 | Kind::ClusterKeyReplaced(_)
                 | Kind::NoiseKeyImported(_)
@@ -314,6 +339,7 @@ impl Noun for SystemCommand {
                 | Kind::TimeSetBack(_)
                 | Kind::CaReplaced(_)
                 | Kind::CaLearned(_)
+                | Kind::Readmitted(_)
                 | Kind::LedgerCompleted(_)
                 | Kind::NoiseKeyImported(_),
             )
@@ -378,6 +404,7 @@ impl Noun for SystemCommand {
                 | Kind::FeatureLevelRaised(_)
                 | Kind::TimeSetBack(_)
                 | Kind::CaLearned(_)
+                | Kind::Readmitted(_)
                 | Kind::CaRetired(_),
             )
             | None => false,
@@ -402,6 +429,10 @@ impl Noun for SystemCommand {
             skipped_level_10: r.skipped_level_10,
             ca: ca::ca_of(r.ca)?,
             noise_keys: r.noise_keys,
+            readmission: Readmission {
+                cutoff_ms: r.readmission_cutoff_ms,
+                readmitted: r.readmitted.iter().map(|it| id(it)).collect::<Result<_, _>>()?,
+            },
         });
         Ok(())
     }
@@ -424,6 +455,8 @@ pub(crate) fn system_row(state: &State) -> v1::SavedSystem {
         skipped_level_10: s.skipped_level_10,
         ca: ca::ca_row(&s.ca),
         noise_keys: s.noise_keys.clone(),
+        readmission_cutoff_ms: s.readmission.cutoff_ms,
+        readmitted: s.readmission.readmitted.iter().map(|it| raw(*it)).collect(),
     }
 }
 
@@ -458,6 +491,7 @@ pub(crate) fn fact_of(event: &v1::SystemEvent) -> Option<SystemFact> {
             | Kind::AdvertisementChanged(_)
             | Kind::CaReplaced(_)
             | Kind::CaLearned(_)
+            | Kind::Readmitted(_)
             | Kind::CaRetired(_)
             | Kind::ClusterKeyReplaced(_)
             | Kind::LedgerCompleted(_)

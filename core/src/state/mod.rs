@@ -83,7 +83,7 @@ pub use crate::id::WgKey;
 pub use crate::state::authorization::{Approval, Status};
 pub use crate::state::group::Group;
 pub use crate::state::signing_key::SigningKey;
-pub use crate::state::system::SystemState;
+pub use crate::state::system::{Readmission, SystemState};
 
 /// The whole replicated state.
 #[derive(Clone, Default)]

@@ -4,6 +4,8 @@ use crate::crypto::ca::CaState;
 use crate::id::Seq;
 use cvlan_proto::v1::NoiseKeyImported;
 use cvlan_proto::v1::{CheckpointRecord, JwtKey, Sealed};
+use imbl::OrdSet;
+use uuid::Uuid;
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct SystemState {
@@ -29,4 +31,14 @@ pub struct SystemState {
     pub skipped_level_10: bool,
     /// Former Noise keys and those of other control servers, oldest first.
     pub noise_keys: Vec<NoiseKeyImported>,
+    pub readmission: Readmission,
+}
+
+/// Decides whether a certificate that was too old for version 0.5 may be renewed.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Readmission {
+    /// When the log reached level 12. It is 0 if the log began there, or if all were readmitted.
+    pub cutoff_ms: u64,
+    /// Only holders from before the cutoff, which bounds the set.
+    pub readmitted: OrdSet<Uuid>,
 }

@@ -86,6 +86,26 @@ add_subnet() { # ROUTER HOST NET
 }
 routes_into() { prints "dev $2 " on "$1" ip route get "$3"; } # HOST INTERFACE ADDRESS
 
+# Time
+
+# The programs that start after this follow `pass_days`. The host's clock stays.
+use_movable_clock() {
+  local program
+  mkdir /run/clock
+  truncate -s 8 /run/clock/skipped
+  cc -shared -fPIC -O1 -Wall -DSKIPPED_TIME_FILE='"/run/clock/skipped"' -o /run/clock/clock.so "$KIT/clock.c" -ldl
+  for program in cvlan-api cvlanctl cvland cvlan-ctrl cvlancli vrouterd vrouterctl; do
+    printf '#!/bin/sh\nLD_PRELOAD=/run/clock/clock.so exec /run/programs/%s "$@"\n' $program >/run/clock/$program
+    chmod +x /run/clock/$program
+  done
+  PATH=/run/clock:$PATH
+}
+# Makes one aligned store, so that no program reads half of the new value.
+pass_days() { # DAYS
+  python3 -Sc 'import mmap, os, sys
+memoryview(mmap.mmap(os.open("/run/clock/skipped", os.O_RDWR), 8)).cast("q")[0] += int(sys.argv[1]) * 86400' "$1"
+}
+
 # Controllers
 
 start_controller() { # NUMBER [FLAG…]
@@ -98,13 +118,14 @@ start_controller() { # NUMBER [FLAG…]
 
 add_controller() { start_controller "$1" --join-token "$(cvlanctl cluster add "member-$1" -o name)"; } # NUMBER
 ca_pin() { grep -om 1 'sha256:[0-9a-f]*' controller-1.log; }
+log_in_as_admin() { cvlanctl login "$@" --password-stdin <admin-password; } # [ARGUMENT…]
 
 # Starts a controller with the tenant acme and its CVLAN office, and logs in.
 create_network() { # [FLAG of `cvlan create`…]
   start_controller 1
   eventually ca_pin
-  jq -j .password data-1/keys/bootstrap |
-    cvlanctl login "https://$CONTROLLER:8443" --ca-pin "$(ca_pin)" --password-stdin
+  jq -j .password data-1/keys/bootstrap >admin-password
+  log_in_as_admin "https://$CONTROLLER:8443" --ca-pin "$(ca_pin)"
   cvlanctl tenant create acme
   cvlanctl context tenant acme
   cvlanctl cvlan create office "$@"
@@ -175,6 +196,14 @@ start_machine() { # HOST
   eventually prints 'inet ' ip -n "$1" address show cvlan0
 }
 cli() { on "$1" cvlancli --ctrl-socket "/run/$1/ctrl.sock" --state-dir "$HOME/$1/ctrl" "${@:2}"; } # HOST ARGUMENT…
+
+is_connected() { cli "$1" status -o json | jq -e .connected; } # HOST
+
+# Runs a vrouter on the host `neighbour`.
+start_vrouter() { # [FLAG…]
+  start vrouter ip netns exec neighbour vrouterd --endpoint 192.0.2.100:51900 --state-dir "$HOME/vrouter" --socket /run/vrouter.sock "$@"
+}
+vrouter_is_connected() { vrouterctl --socket /run/vrouter.sock status -o json | jq -e .connected; }
 
 app() { "$TOOLS/tailscale/tailscale" --socket "/run/$1.sock" "${@:2}"; } # NAME ARGUMENT…
 # Logs a stock client in.

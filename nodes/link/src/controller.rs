@@ -15,6 +15,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::Notify;
 use tokio::time::timeout;
 use uuid::Uuid;
 
@@ -43,6 +44,7 @@ pub(crate) const DISABLED: &str = "node_disabled";
 pub(crate) const UNKNOWN: &str = "node_unknown";
 /// Another stream of this node is open: another machine has a copy of its state.
 pub(crate) const SUPERSEDED: &str = "superseded";
+const CERTIFICATE_EXPIRED: &str = "certificate_expired";
 
 /// The URL of a controller's agent listener: `https://HOST[:PORT]`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -154,8 +156,10 @@ impl ControllerError {
     /// request.
     pub fn is_final(&self) -> bool {
         match self {
-            ControllerError::Problem { status, .. } => {
-                (400..500).contains(status) && !matches!(status, 408 | 425 | 429)
+            ControllerError::Problem { status, code, .. } => {
+                (400..500).contains(status)
+                    && !matches!(status, 408 | 425 | 429)
+                    && code != CERTIFICATE_EXPIRED
             }
             ControllerError::Url(_)
             | ControllerError::Unreachable(_)
@@ -211,6 +215,8 @@ pub struct ControllerClient {
     quiet: bool,
     /// The gateway's node that a vrouter acts for.
     node: Option<Uuid>,
+    /// Notified when a controller reports that the certificate has expired.
+    pub(crate) expired: Arc<Notify>,
 }
 
 /// A connection that was upgraded to a byte stream.
@@ -248,7 +254,13 @@ impl ControllerClient {
         quiet: bool,
     ) -> Result<Self, RequestError> {
         let https = HttpsClient::for_agent(tls, OPTIONS, proxy.clone(), quiet)?;
-        Ok(Self { https: Arc::new(Mutex::new(https)), proxy, quiet, node: None })
+        Ok(Self {
+            https: Arc::new(Mutex::new(https)),
+            proxy,
+            quiet,
+            node: None,
+            expired: Arc::default(),
+        })
     }
 
     /// Replaces the trust roots and identity for new connections. TLS sessions of the old identity
@@ -280,7 +292,7 @@ impl ControllerClient {
         within: Duration,
     ) -> Result<A, ControllerError> {
         let response = self.send(url, Method::GET, path, within, |request| request).await?;
-        parse_response(url, response, BODY_MAX).await
+        self.parse(url, response, BODY_MAX).await
     }
 
     /// Sends a JSON POST and parses the JSON response.
@@ -314,7 +326,7 @@ impl ControllerClient {
             request.headers(headers.collect())
         };
         let response = self.send(url, Method::POST, path, within, with_body).await?;
-        parse_response(url, response, bytes_max).await
+        self.parse(url, response, bytes_max).await
     }
 
     /// Sends a POST whose only successful response is 204.
@@ -332,7 +344,7 @@ impl ControllerClient {
         if status == StatusCode::NO_CONTENT {
             return Ok(());
         }
-        parse_response::<serde::de::IgnoredAny>(url, response, BODY_MAX).await?;
+        self.parse::<serde::de::IgnoredAny>(url, response, BODY_MAX).await?;
         Err(ControllerError::InvalidResponse(format!("expected status 204, got {status}")))
     }
 
@@ -358,7 +370,7 @@ impl ControllerClient {
         };
         let response = self.send(url, Method::GET, path, RESPONSE_TIMEOUT, with_upgrade).await?;
         if response.status() != StatusCode::SWITCHING_PROTOCOLS {
-            parse_response::<serde::de::IgnoredAny>(url, response, BODY_MAX).await?;
+            self.parse::<serde::de::IgnoredAny>(url, response, BODY_MAX).await?;
             return Err(ControllerError::InvalidResponse(
                 "the controller did not upgrade the connection".to_owned(),
             ));
@@ -376,6 +388,19 @@ impl ControllerClient {
             Ok(url) => self.https().addresses_of(&url).await,
             Err(_) => Vec::new(),
         }
+    }
+
+    async fn parse<A: DeserializeOwned>(
+        &self,
+        url: &ControllerUrl,
+        response: Response,
+        bytes_max: usize,
+    ) -> Result<A, ControllerError> {
+        let parsed = parse_response(url, response, bytes_max).await;
+        if parsed.as_ref().is_err_and(|error| error.code() == CERTIFICATE_EXPIRED) {
+            self.expired.notify_one();
+        }
+        parsed
     }
 
     async fn send(

@@ -4,7 +4,7 @@
 //!  60 to 75 % of its lifetime ─► CSR for the same key ─► one controller after the other ─► saved ─► presented from the next connection on
 //! ```
 //! The request uses no TLS client certificate. A machine that was offline may have an expired one,
-//! which the controller still accepts for renewal for some days.
+//! so the CSR proves its key instead.
 //!
 //! A machine that learns of a new certificate authority renews with it immediately. That request
 //! tells the controller that the machine trusts the new CA.
@@ -36,6 +36,8 @@ const RENEWAL_COOLDOWN: Duration = Duration::from_secs(3600);
 const RETRY_BOUNDS: (Duration, Duration) = (Duration::from_secs(60), Duration::from_secs(3600));
 /// Minimum retry delay, however often the CAs change.
 const RETRY_MIN: Duration = Duration::from_secs(1);
+/// Minimum retry delay while a controller reports that the certificate has expired.
+const RETRY_EXPIRED: Duration = Duration::from_secs(5);
 
 // Parsed leniently, because newer controllers may add fields.
 #[derive(Deserialize)]
@@ -90,8 +92,11 @@ async fn run(
         let due_s =
             u64::try_from(renewal_time(identity.node_id, &validity) - now).unwrap_or_default();
         let wait = Duration::from_secs(due_s).max(cooldown_until - Instant::now());
-        if !wait.is_zero() && unreported.is_none() {
-            let _ = timeout(wait.min(CHECK_INTERVAL), authorities.changed()).await;
+        if !wait.is_zero() && unreported.is_none() && now < validity.end {
+            tokio::select! {
+                _ = timeout(wait.min(CHECK_INTERVAL), authorities.changed()) => {}
+                () = controller.expired.notified() => {}
+            }
             continue;
         }
         match request_certificate(path, &identity, (&pins, unreported), &urls).await {
@@ -124,7 +129,14 @@ async fn run(
                 let retry_delay = (remaining / 24).clamp(RETRY_BOUNDS.0, RETRY_BOUNDS.1);
                 let pause =
                     jittered(if unreported.is_some() { RETRY_BOUNDS.0 } else { retry_delay });
-                wait_to_retry(pause, &mut authorities).await;
+                let expiry_reported = async {
+                    sleep(RETRY_EXPIRED).await;
+                    controller.expired.notified().await;
+                };
+                tokio::select! {
+                    () = wait_to_retry(pause, &mut authorities) => {}
+                    () = expiry_reported => {}
+                }
             }
         }
     }

@@ -27,7 +27,7 @@ use std::cell::{Cell, RefCell};
 use std::net::Ipv4Addr;
 use std::time::Duration;
 use switch::DnsSwitch;
-use tokio::time::{Interval, interval};
+use tokio::time::{Interval, MissedTickBehavior, interval};
 use x25519_dalek::{PublicKey, StaticSecret};
 
 /// Interval for counting sessions and expiring access rules.
@@ -119,7 +119,9 @@ impl<'a> BackupDnsServer<'a> {
         let port = backup.endpoint.as_ref().map_or(0, |endpoint| endpoint.port);
         let hub = Hub::new(backup.key.to_bytes(), port, switch.clone());
         let access = AccessTable::of_gateway(switch.server.network_map().clone());
-        Self { backup, hub, switch, access, poll_timer: interval(POLL_INTERVAL) }
+        let mut poll_timer = interval(POLL_INTERVAL);
+        poll_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        Self { backup, hub, switch, access, poll_timer }
     }
 
     /// Returns once the port is free.

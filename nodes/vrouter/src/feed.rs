@@ -21,7 +21,7 @@ use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::Duration;
 use tokio::sync::oneshot;
-use tokio::time::{Instant, Interval, interval, sleep_until};
+use tokio::time::{Instant, Interval, MissedTickBehavior, interval, sleep_until};
 
 /// Interval for polling the data plane's peer endpoints.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -237,6 +237,8 @@ impl<'a, G: GatewayPlane> Feeder<'a, G> {
         if let Some(flow_log) = &flow_log {
             access.set_flow_log(flow_log.clone());
         }
+        let mut poll_timer = interval(POLL_INTERVAL);
+        poll_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
         Self {
             gateway,
             plane,
@@ -248,7 +250,7 @@ impl<'a, G: GatewayPlane> Feeder<'a, G> {
             map,
             endpoints,
             error: String::new(),
-            poll_timer: interval(POLL_INTERVAL),
+            poll_timer,
         }
     }
 

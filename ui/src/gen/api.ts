@@ -7,6 +7,7 @@ import type { ApiKeyList } from "./cvlan/v1/api_key";
 import type { CaStatus } from "./cvlan/v1/ca";
 import type { CaWaiting } from "./cvlan/v1/ca";
 import type { CaRetireRequest } from "./cvlan/v1/ca";
+import type { ReadmitRequest } from "./cvlan/v1/ca";
 import type { ResourceChange } from "./cvlan/v1/change";
 import type { FieldChange } from "./cvlan/v1/change";
 import type { NodeRecord } from "./cvlan/v1/change";
@@ -526,6 +527,10 @@ export const memberGet: Operation<{ member: string }, never, Member> =
 /** Makes a learner a voter. */
 export const memberPromote: Operation<{ member: string }, never, Member> =
   { method: "POST", path: "/cluster/members/{member}/promote", defaults: MEMBER };
+
+/** Lets a machine, vrouter or controller return whose certificate was too old before the upgrade to 0.6. */
+export const clusterReadmit: Operation<object, ReadmitRequest, unknown> =
+  { method: "POST", path: "/cluster/readmit" };
 
 /** Returns the diagnostic files of each voter, by controller and file name. */
 export const supportFilesGet: Operation<object, never, unknown> =

@@ -53,6 +53,10 @@ pub(super) fn system(kind: &system_event::Kind) -> Rendered {
             Remove,
             format!("former certificate authority retired, although {} still needed it", e.lost)
         ),
+        Kind::Readmitted(e) if e.id.is_empty() => {
+            sentence!(Add, "all machines, vrouters and controllers readmitted")
+        }
+        Kind::Readmitted(e) => sentence!(Add, certificate_holder(&e.id), " readmitted"),
         Kind::NoiseKeyImported(_) => sentence!(Add, "earlier Noise key kept for running apps"),
         Kind::LedgerCompleted(e) => sentence!(
             Quiet,

@@ -2,10 +2,6 @@
 # A phone keeps its file, and resolves names in a widened range once its vrouter is upgraded.
 # From: 0.3.0
 # Entry: 0.4.0 Before you widen a range
-start_vrouter() {
-  start vrouter ip netns exec neighbour vrouterd --endpoint 192.0.2.100:51900 --state-dir "$HOME/vrouter" --socket /run/vrouter.sock "$@"
-}
-
 create_network --ipv4 10.64.0.0/24
 start_vrouter --join-token "$(cvlanctl vrouter add edge -o name)"
 eventually cvlanctl gateway set --cvlan office edge

@@ -344,8 +344,14 @@ async fn every_write_emits_its_declared_event() {
     let ended = controller.session("", "self", PASSWORD).await.refresh;
     // Covered elsewhere: `warnings.rs` repairs the log's time, which must be ahead first. `ca.rs`
     // rotates the CA, which changes what clients trust. `cluster/cluster_key.rs` rotates the
-    // cluster key, which ends all sessions.
-    let elsewhere = ["/log/repair-time", "/cluster/ca", "/cluster/ca/retire", "/cluster/key"];
+    // cluster key, which ends all sessions. `cluster/renewal.rs` readmits, which needs an upgrade.
+    let elsewhere = [
+        "/log/repair-time",
+        "/cluster/ca",
+        "/cluster/ca/retire",
+        "/cluster/key",
+        "/cluster/readmit",
+    ];
     let here = routes().filter(|r| !r.event.is_empty() && !elsewhere.contains(&r.path));
     // Enrolments need an authenticator: `totp.rs` checks their events.
     let here = here.filter(|route| !["totp.enabled", "totp.disabled"].contains(&route.event));

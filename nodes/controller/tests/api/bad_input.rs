@@ -679,8 +679,28 @@ async fn certificates() {
         .signer
         .node(node, &csr, &[0; 32], now - 2 * cvlan_runtime::security::ca::NODE_LIFETIME_MS, 0)
         .unwrap();
-    let refused = machine.sync(&controller, &old).await.err().unwrap();
+    let reads = ["sync", "online"].map(|path| ("GET", path));
+    let writes =
+        ["poll", "whois", "offers", "flows", "ssh/check", "ssh/logins", "acme-challenge", "leave"];
+    for (method, path) in reads.into_iter().chain(writes.map(|path| ("POST", path))) {
+        let line = format!("{method} /client/{path} HTTP/1.1");
+        let (status, problem) =
+            cvlan_testkit::request_as(&controller, (&old, &machine.key), &line, "{}").await;
+        assert_eq!(
+            (status, problem["code"].as_str()),
+            (401, Some("certificate_expired")),
+            "{path}"
+        );
+    }
+    // Signed by an external CA, such as step-ca, and expired.
+    let outside = other.node(node, &csr, &[0; 32], now / 2, 0).unwrap();
+    let refused = machine.sync(&controller, &outside).await.err().unwrap();
     assert!(!refused.contains("HTTP/1.1"), "a TLS alert: {refused}");
+    let security = &controller.running.app().security;
+    security.machine_cas.trust_external(&security.keys, &der, &[]).unwrap();
+    let refused = machine.sync(&controller, &outside).await.err().unwrap();
+    assert!(refused.contains("certificate_expired"), "{refused}");
+    machine.renew(&controller, &outside).await;
     // Signed by our CA, for a nonexistent node.
     let unknown_node = cvlan_core::id::NodeId::of("00000000-0000-4000-8000-000000000001");
     let ghost = ours.signer.node(unknown_node, &csr, &[0; 32], now, 0).unwrap();

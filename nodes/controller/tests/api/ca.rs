@@ -2,7 +2,6 @@
 
 use crate::common::{Controller, Machine, Session, options, tls_connect};
 use cvlan_controller::process::start::start;
-use cvlan_runtime::security::key_files::Keys;
 use cvlan_testkit::until_true;
 use reqwest::Method;
 use serde_json::{Value, json};
@@ -122,8 +121,8 @@ async fn previous_ca_is_kept_until_it_is_unused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_unknown_issuer_needs_a_recent_restore_and_the_registered_key() {
-    let mut controller = Controller::new().await;
+async fn an_unknown_issuer_needs_the_registered_key() {
+    let controller = Controller::new().await;
     let admin = controller.admin().await;
     admin.acme().await;
     let machine = Machine::new("a");
@@ -135,38 +134,28 @@ async fn an_unknown_issuer_needs_a_recent_restore_and_the_registered_key() {
         ("/client/renew", format!("node:{node}"), &machine.key),
         ("/vrouter/renew", format!("vrouter:{}", vrouter.id), &vrouter.key),
     ];
-    let now_ms = u64::try_from(jiff::Timestamp::now().as_millisecond()).unwrap();
-    for (restored_ms, status) in [(None, 401), (Some(1), 401), (Some(now_ms), 200)] {
-        if let Some(restored_ms) = restored_ms {
-            Keys::open(controller.dir.path()).unwrap().restored_write(restored_ms).unwrap();
-            controller = controller.restart().await;
-        }
-        for (path, uri, own) in &agents {
-            let mut params = rcgen::CertificateParams::default();
-            params.subject_alt_names = vec![rcgen::SanType::URI(uri.as_str().try_into().unwrap())];
-            for (certified, requester, status) in [
-                (*own, *own, status),
-                (*own, &stranger, 401),
-                (&stranger, &stranger, 401),
-                (&stranger, *own, 401),
-            ] {
-                let certificate = params.self_signed(certified).unwrap().pem();
-                let body = json!({"certificate": certificate, "csr": csr(requester)});
-                let response =
-                    controller.send_to_agent_listener(Method::POST, path, body.to_string()).await;
-                assert_eq!(response.status, status, "{path}, {restored_ms:?}: {}", response.text);
-            }
+    for (path, uri, own) in &agents {
+        let mut params = rcgen::CertificateParams::default();
+        params.subject_alt_names = vec![rcgen::SanType::URI(uri.as_str().try_into().unwrap())];
+        for (certified, requester, status) in [
+            (*own, *own, 200),
+            (*own, &stranger, 401),
+            (&stranger, &stranger, 401),
+            (&stranger, *own, 401),
+        ] {
+            let certificate = params.self_signed(certified).unwrap().pem();
+            let body = json!({"certificate": certificate, "csr": csr(requester)});
+            let response =
+                controller.send_to_agent_listener(Method::POST, path, body.to_string()).await;
+            assert_eq!(response.status, status, "{path}: {}", response.text);
         }
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_restore_renews_a_long_expired_certificate_unless_the_vrouter_was_removed() {
+async fn a_long_expired_certificate_is_renewed_unless_the_vrouter_was_removed() {
     let controller = Controller::new().await;
     let vrouter = controller.admin().await.vrouter("edge").await;
-    let now_ms = u64::try_from(jiff::Timestamp::now().as_millisecond()).unwrap();
-    Keys::open(controller.dir.path()).unwrap().restored_write(now_ms).unwrap();
-    let controller = controller.restart().await;
 
     let mut params = rcgen::CertificateParams::default();
     let uri = format!("vrouter:{}", vrouter.id);
@@ -179,7 +168,7 @@ async fn a_restore_renews_a_long_expired_certificate_unless_the_vrouter_was_remo
 
     renew().await.expect(200);
     controller.admin().await.delete("/vrouters/edge").await.expect(204);
-    renew().await.problem(401, "certificate_invalid");
+    renew().await.problem(401, "vrouter_removed");
 }
 
 fn csr(key: &rcgen::KeyPair) -> String {

@@ -189,8 +189,9 @@ async fn certificate_is_renewed_for_the_same_key() {
     };
     // The streams below write presence events, which do not count.
     let changes = controller.changes().await;
-    let over = of_before(365 + 6);
-    assert!(a.sync(&controller, &over).await.is_err(), "over for six days");
+    let over = of_before(3_650);
+    let refusal = async || a.sync(&controller, &over).await.err().unwrap();
+    assert!(refusal().await.contains("certificate_expired"));
     for certificate in [&first.certificate, &over] {
         let next = a.renew(&controller, certificate).await;
         assert_eq!(next.ca_chain, first.ca_chain);
@@ -202,7 +203,6 @@ async fn certificate_is_renewed_for_the_same_key() {
     let stranger = Controller::new().await;
     for (what, body, status, code) in [
         ("another machine's key", b.renewal(&first.certificate), 401, "csr_other_key"),
-        ("over for eight days", a.renewal(&of_before(365 + 8)), 401, "certificate_invalid"),
         ("no certificate", a.renewal("x"), 401, "certificate_invalid"),
         ("the CA's own", a.renewal(&controller.ca_pem()), 401, "certificate_invalid"),
         ("of another CA", a.renewal(&stranger.ca_pem()), 401, "certificate_invalid"),
@@ -220,6 +220,10 @@ async fn certificate_is_renewed_for_the_same_key() {
     assert_eq!(controller.changes().await, changes, "nothing of it is in the log");
     admin.patch("/tenants/acme/nodes/a", json!({"status": "disabled"})).await.expect(200);
     renew(a.renewal(&first.certificate)).await.problem(403, "node_disabled");
+    renew(a.renewal(&over)).await.problem(403, "node_disabled");
+    assert!(refusal().await.contains("node_disabled"));
+    admin.delete("/tenants/acme/nodes/a").await.expect(204);
+    assert!(refusal().await.contains("node_deleted"));
     admin.delete("/tenants/acme/nodes/b").await.expect(204);
     renew(b.renewal(&other.certificate)).await.problem(401, "node_deleted");
 }

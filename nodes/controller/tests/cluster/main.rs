@@ -24,6 +24,7 @@ mod presence;
 mod proof;
 mod rebuild;
 mod refusals;
+mod renewal;
 mod revert;
 mod revocations;
 mod scim;

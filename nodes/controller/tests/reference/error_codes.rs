@@ -33,6 +33,7 @@ pub const ERROR_CODES: &[(&str, &[u16], &str)] = &[
     ("ca_not_ready", &[503], "A voter has not yet switched to the current CA."),
     ("ca_not_replaced", &[409], "There is no former CA to retire."),
     ("ca_replaced_already", &[409], "The former CA has to be retired before the next rotation."),
+    ("certificate_expired", &[401], "The client certificate has expired. The agent renews it automatically."),
     ("certificate_invalid", &[401], "The client certificate was not accepted."),
     ("certificate_missing", &[401], "The request needs a client certificate."),
     ("challenge_invalid", &[400], "The name or the value of a node's ACME challenge is malformed."),

@@ -17,8 +17,10 @@ use crate::output::print::{Format, document, lines, print_message};
 use crate::output::prompt::confirm;
 use clap::{Args, Subcommand};
 use cvlan_core::member::join_token_parse;
-use cvlan_operations::{LeaderTransfer, MemberCreate, MemberDelete, MemberList, MemberPromote};
-use cvlan_proto::v1::{LeaderTransferRequest, Member, MemberAddRequest};
+use cvlan_operations::{
+    ClusterReadmit, LeaderTransfer, MemberCreate, MemberDelete, MemberList, MemberPromote,
+};
+use cvlan_proto::v1::{LeaderTransferRequest, Member, MemberAddRequest, ReadmitRequest};
 
 /// Cluster subcommands.
 #[derive(Subcommand)]
@@ -46,6 +48,18 @@ A removed member that is still running shuts down. Its id is never reused.")]
     Remove(DeleteArgs),
     /// Promote a learner to voter now. The cluster does this by itself whenever it can reach 3 or 5 voters
     Promote(Target),
+    /// Let a machine, vrouter or controller return whose certificate was too old before the upgrade to 0.6
+    #[command(after_help = "\
+Earlier versions refused a certificate for good a week after its expiry, and an upgrade does not undo that. \
+Before you use --all, disable or delete the machines that were lost.")]
+    Readmit {
+        /// Name or id of the machine, vrouter or controller
+        #[arg(required_unless_present = "all")]
+        name: Option<String>,
+        /// Readmit all of them, in every tenant
+        #[arg(long, conflicts_with = "name")]
+        all: bool,
+    },
     /// Rotate the certificate authority, whose key every voter holds
     #[command(subcommand)]
     Ca(ca::Verb),
@@ -114,6 +128,15 @@ impl Verb {
                 client.fetch(MemberDelete { member: id.to_string() }).await?;
                 print_message(&format!(
                     "removed member {name}; its --data-dir can no longer be used"
+                ));
+                Ok(())
+            }
+            Self::Readmit { name, all } => {
+                let request = ReadmitRequest { name: name.clone().unwrap_or_default(), all };
+                client.call(ClusterReadmit, &request).await?;
+                let subject = name.as_deref().unwrap_or("every machine, vrouter and controller");
+                print_message(&format!(
+                    "{subject} may renew its certificate, unless it is disabled"
                 ));
                 Ok(())
             }

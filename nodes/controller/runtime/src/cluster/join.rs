@@ -16,6 +16,7 @@ use crate::base::clock::now_ms;
 use crate::base::pem;
 use crate::base::problem::Problem;
 use crate::base::random::uuid;
+use crate::cluster::member_renewal;
 use crate::cluster::transport::{HANDSHAKE_TIMEOUT, configure_socket};
 use crate::security::ca::{ANY_MEMBER, Ca, Csr};
 use crate::security::cluster_keys::ClusterKeyStore;
@@ -50,7 +51,7 @@ pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for the response, which requires a write and may wait for a leader.
 pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a joiner keeps retrying.
-const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
+pub(super) const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
 /// Delay between two passes over the addresses.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// Error codes that are transient.
@@ -91,6 +92,9 @@ pub enum JoinError {
     /// No cluster member was reachable or able to serve the request.
     #[error("no cluster member could serve the join: {0}")]
     Unreachable(String),
+    /// A member that has joined before did not get a new certificate.
+    #[error("this cluster member's certificate is not valid, and no voter has renewed it: {0}")]
+    NotRenewed(String),
     /// An error with this controller's own keys.
     #[error(transparent)]
     Identity(#[from] IdentityError),
@@ -117,6 +121,7 @@ impl JoinError {
             Self::DataDir(_) => "folder_in_use",
             Self::Rejected { code, .. } => code,
             Self::Unreachable(_) => "join_unreachable",
+            Self::NotRenewed(_) => IdentityError::Expired.code(),
             Self::Identity(e) => e.code(),
         }
     }
@@ -136,6 +141,7 @@ impl JoinError {
                 "check that a member listens at that address (--cluster-listen), and that it is \
                  the right cluster"
             }
+            Self::NotRenewed(_) => IdentityError::Expired.hint(),
             Self::Identity(_) => "check the disk and its write permissions",
         }
     }
@@ -190,6 +196,7 @@ pub async fn join(
         csr: csr.der().to_vec(),
         address: address.to_owned(),
         version: version::get().to_owned(),
+        certificate: None,
     };
     let pin = claims.ca_spki_sha256.as_slice().try_into();
     let pin = pin.map_err(|_| JoinError::Unreachable("the token contains no CA pin".to_owned()))?;
@@ -259,7 +266,7 @@ async fn request_once(
 pub(super) struct VerifiedResponse<'a> {
     response: &'a JoinResponse,
     identity: Identity,
-    ca: Ca,
+    pub(super) ca: Ca,
 }
 
 /// Verifies the cluster's response for member `id` with this key. `pin` is the SHA-256 of the CA's
@@ -300,12 +307,16 @@ pub(super) fn verify_response<'a>(
 impl VerifiedResponse<'_> {
     /// Writes each file durably. The identity comes last.
     pub(super) fn persist(self, keys: &Keys) -> Result<Identity, JoinError> {
+        self.persist_certificate(keys)?;
+        keys.identity_write(&self.identity)?;
+        Ok(self.identity)
+    }
+
+    pub(super) fn persist_certificate(&self, keys: &Keys) -> Result<(), JoinError> {
         let members = self.response.members.iter().map(|peer| (peer.id, peer.address.clone()));
         keys.members_write(&members.collect())?;
         keys.ca_pem_write(&self.ca.files_pem())?;
-        certificate_write(keys, &self.response.certificate)?;
-        keys.identity_write(&self.identity)?;
-        Ok(self.identity)
+        Ok(certificate_write(keys, &self.response.certificate)?)
     }
 }
 
@@ -336,7 +347,7 @@ pub async fn serve(
             member,
             %source,
             code = response.refused,
-            "rejected a join request from a new controller; that controller's error message gives \
+            "rejected a join request from a controller; that controller's error message gives \
              the cause"
         );
     }
@@ -358,6 +369,9 @@ async fn admit(
     cluster_keys.require_voter(log)?;
     let csr = Csr::read(&pem::encode("CERTIFICATE REQUEST", &request.csr))?;
     let id = MemberId(request.member_id);
+    if let Some(last) = &request.certificate {
+        return member_renewal::issue(log, cluster_keys, id, &csr, last).await;
+    }
     let command = MemberCommand::Join {
         id,
         secret_hash: secret_hash(&request.secret),

@@ -11,6 +11,7 @@ pub mod fanout;
 pub mod force;
 pub mod join;
 pub mod log_files;
+pub mod member_renewal;
 pub mod membership_reconciler;
 pub mod rebuild;
 pub mod redirect_round;

@@ -23,6 +23,7 @@ use crate::cluster::join::{
     JoinError, MESSAGE_MAX, REQUEST_TIMEOUT, RESPONSE_TIMEOUT, build_response, read_message,
     rejection_response, request_with_retry, verify_response, write_message,
 };
+use crate::cluster::member_renewal::renew_if_expired;
 use crate::cluster::runtime_error::open_hint;
 use crate::cluster::transport::{REBUILD, client_config};
 use crate::security::ca::{CaError, Csr, LiveCa, LiveCertificate, MemberPeer};
@@ -228,6 +229,12 @@ pub async fn rebuild(
     let csr = CertificateParams::default().serialize_request(&key).map_err(CaError::from)?;
     let secrets = Secrets::load(&keys, &ca)?;
     let signer = secrets.as_ref().map(|secrets| &*secrets.signer);
+    let ca = match (signer, progress.to) {
+        (None, None) => {
+            renew_if_expired(&keys, &ca, identity.member, options.from).await?.unwrap_or(ca)
+        }
+        _ => ca,
+    };
     let certificate = match (certified(&keys, &ca, signer, identity.member, now_ms()), progress.to)
     {
         // Killed between writing the new certificate and the new id.

@@ -14,6 +14,7 @@ use crate::base::task::spawn_blocking;
 use crate::cluster::agent_streams::Streams;
 use crate::cluster::bootstrap::{self, Ready};
 use crate::cluster::join::join;
+use crate::cluster::member_renewal::renew_if_expired;
 use crate::cluster::rebuild;
 use crate::cluster::restore;
 use crate::cluster::runtime_error::RuntimeError;
@@ -157,6 +158,12 @@ impl PreparedMember {
         // A founder's first start has no CA yet, and no other member to talk to.
         let ca = if identity.is_some() { load_ca(&keys)? } else { None };
         let secrets = ca.as_ref().map(|ca| Secrets::load(&keys, ca)).transpose()?.flatten();
+        let ca = match ca {
+            Some(ca) if secrets.is_none() => {
+                renew_if_expired(&keys, &ca, member, join_addresses).await?.or(Some(ca))
+            }
+            ca => ca,
+        };
         let cluster_keys = ClusterKeyStore::new(secrets);
         let own = ca
             .as_ref()

@@ -43,9 +43,9 @@ impl IdentityError {
     pub fn hint(&self) -> &'static str {
         match self {
             Self::Expired => {
-                "the controller was offline for too long; run `cvlanctl cluster remove NAME` and \
-                 `cvlanctl cluster add NAME`, then join with the new token and an empty \
-                 --data-dir"
+                "check that a voter of version 0.6 or later is reachable, or name one with --join \
+                 HOST:8445. A controller that was removed, or missed the retirement of its CA, needs \
+                 `cvlanctl cluster add NAME` and an empty --data-dir"
             }
             Self::Keys(_) | Self::Ca(_) => {
                 "restore the file from a backup of keys/, or check its permissions"
@@ -110,6 +110,11 @@ pub fn certificate_write(keys: &Keys, der: &[u8]) -> Result<(), IdentityError> {
     Ok(keys.member_pem_write(&pem::encode("CERTIFICATE", der))?)
 }
 
+/// Loads this cluster member's certificate without checking it.
+pub fn load_certificate(keys: &Keys) -> Result<Option<CertificateDer<'static>>, IdentityError> {
+    Ok(keys.member_pem()?.and_then(|pem| CertificateDer::from_pem_slice(pem.as_bytes()).ok()))
+}
+
 /// The result of checking a certificate against this cluster member's identity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CertificateStatus {
@@ -150,8 +155,7 @@ fn stored(
     key: &KeyPair,
     now_ms: u64,
 ) -> Result<Option<StoredCertificate>, IdentityError> {
-    let der =
-        keys.member_pem()?.and_then(|pem| CertificateDer::from_pem_slice(pem.as_bytes()).ok());
+    let der = load_certificate(keys)?;
     Ok(der.and_then(|der| match check_certificate(ca, &der, member, key, now_ms) {
         CertificateStatus::Valid(p) => {
             let is_current = now_ms + MEMBER_LIFETIME_MS / 3 < p.not_after_ms && ca.signs(&der);

@@ -11,4 +11,5 @@ pub mod key_files;
 pub mod oidc;
 pub mod pin;
 pub mod public_address;
+pub mod readmission;
 pub mod tickets;

@@ -5,7 +5,7 @@ use crate::service::App;
 use crate::service::agents::app_maps;
 use crate::service::agents::failover;
 use crate::service::agents::presence;
-use crate::service::maintenance::certificates::{ca, step_ca};
+use crate::service::maintenance::certificates::step_ca;
 use crate::service::maintenance::disk;
 use crate::service::observations::logins;
 use crate::service::observations::{erasure, maintenance, replication, subjects};
@@ -17,7 +17,6 @@ use tokio::task::JoinHandle;
 pub fn start(app: &Arc<App>) -> Vec<JoinHandle<()>> {
     vec![
         spawn(logins::run_flusher(app.clone())),
-        spawn(ca::run_retirement(app.clone())),
         spawn(step_ca::run_refresh(app.clone())),
         spawn(app_maps::run(app.clone())),
         spawn(presence::report(app.clone())),

@@ -62,3 +62,11 @@ export interface CaRetireRequest {
   /** Retires the former CA even if this locks out machines, vrouters or controllers. */
   force: boolean;
 }
+
+/** ReadmitRequest is the body of POST cluster/readmit. It needs exactly one of its fields. */
+export interface ReadmitRequest {
+  /** The name or id of a machine, vrouter or controller. */
+  name: string;
+  /** Readmits every machine, vrouter and controller. */
+  all: boolean;
+}

@@ -125,6 +125,8 @@ export interface JoinRequest {
   /** HOST:PORT at which other members will reach it. */
   address: string;
   version: string;
+  /** Set by a member that has joined before: its last certificate, DER. The request then renews it, and needs no secret. */
+  certificate?: Uint8Array | undefined;
 }
 
 /** JoinPeer is a member to connect to. */

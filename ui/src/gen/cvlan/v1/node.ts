@@ -791,7 +791,7 @@ export interface RegisterResponse {
 
 /** RenewRequest is the body of POST /client/renew. */
 export interface RenewRequest {
-  /** The node's certificate, PEM. It may have expired at most 7 days ago. */
+  /** The node's certificate, PEM. It may have expired. */
   certificate: string;
   /** PKCS #10, PEM (RFC 2986), of the key that the node registered with. */
   csr: string;

@@ -97,6 +97,10 @@ export interface SavedSystem {
   noiseKeys: NoiseKeyImported[];
   /** The feature level was raised past 10 in one step. */
   skippedLevel10: boolean;
+  /** When the feature level was raised to 12. It is 0 if the log began at that level, or if all were readmitted. */
+  readmissionCutoffMs: string;
+  /** The ids of Readmitted, sorted. */
+  readmitted: Uint8Array[];
 }
 
 /**

@@ -27,6 +27,7 @@ export interface SystemEvent {
   clusterKeyReplaced?: ClusterKeyReplaced | undefined;
   noiseKeyImported?: NoiseKeyImported | undefined;
   ledgerCompleted?: LedgerCompleted | undefined;
+  readmitted?: Readmitted | undefined;
 }
 
 /**
@@ -143,6 +144,12 @@ export interface CaReplaced {
  */
 export interface CaLearned {
   /** ID of the node, vrouter or member. */
+  id: string;
+}
+
+/** Readmitted allows the renewal of a certificate that was too old for version 0.5. Since feature level 12. */
+export interface Readmitted {
+  /** A node, vrouter or cluster member, as in CaLearned. Empty means all of them. */
   id: string;
 }
 

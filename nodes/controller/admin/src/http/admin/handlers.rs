@@ -64,7 +64,7 @@ static HANDLERS: LazyLock<Vec<Handler>> = LazyLock::new(|| handlers![
 
     openapi::serve, system::status, support::files, export::backup,
     member::list, member::add, member::get, member::remove, member::promote, member::transfer,
-    ca::status, ca::replace, ca::retire, cluster_key::replace,
+    ca::status, ca::replace, ca::retire, ca::readmit, cluster_key::replace,
     vrouter::list, vrouter::add, vrouter::get, vrouter::update, delete::<v1::VRouter>,
 
     flows::list, graph::get,

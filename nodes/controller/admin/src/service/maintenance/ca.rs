@@ -3,7 +3,7 @@
 use crate::service::call::{Call, Reply};
 use cvlan_core::Command;
 use cvlan_core::crypto::ca::{CaReplacement, KEY_PURPOSE};
-use cvlan_core::rules::{LEVEL_7, timestamp};
+use cvlan_core::rules::{LEVEL_7, LEVEL_12, timestamp};
 use cvlan_core::system::SystemCommand;
 use cvlan_operations as op;
 use cvlan_proto::v1::{self, CaReplaced};
@@ -20,7 +20,7 @@ const LISTED_MAX: usize = 100;
 /// former CA.
 pub async fn status(Call { cx, .. }: Call<op::CaGet>) -> Reply<v1::CaStatus> {
     let ca = &cx.head.state.system.ca;
-    let (count, waiting) = cx.head.state.ca_waiting(cx.head.time_ms, LISTED_MAX);
+    let (count, waiting) = cx.head.state.ca_waiting(LISTED_MAX);
     let body = v1::CaStatus {
         fingerprint: match ca.fingerprint.is_empty() {
             true => cx.app.security.ca.now().fingerprint(),
@@ -55,4 +55,13 @@ pub async fn retire(Call { cx, body, .. }: Call<op::CaRetire>) -> Reply {
     cx.app.require_level(LEVEL_7)?;
     let response = retire_former(&cx.app, App::meta(cx.caller()?)?, body.force).await?;
     Ok(cx.app.written(&response, ()))
+}
+
+pub async fn readmit(Call { cx, body, .. }: Call<op::ClusterReadmit>) -> Reply {
+    if body.all != body.name.is_empty() {
+        return Err(Problem::invalid("name_invalid", "specify either `name` or `all`"));
+    }
+    cx.app.require_level(LEVEL_12)?;
+    let name = (!body.all).then_some(body.name);
+    cx.write(Command::System(SystemCommand::Readmit { name })).await
 }

@@ -18,6 +18,8 @@ use tokio::time::{Instant, sleep};
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// Interval at which a persisting warning is logged again.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(24 * 3600);
+/// How long a CA rotation may take without a reminder.
+const ROTATION_REMINDER_MS: u64 = 7 * 24 * 3_600_000;
 
 /// Formats a time to the second, as in 2026-12-22T03:00:00Z.
 fn format_time(ms: u64) -> String {
@@ -75,6 +77,16 @@ fn detected(app: &App) -> Vec<(&'static str, String)> {
         let message = "a tenant has a public DNS zone, but this controller has no --dns-listen, so certificate orders fail; set \
              CVLAN_DNS_LISTEN to an address of this host";
         detected.push(("name server", message.to_owned()));
+    }
+    if let Some(former) = &head.state.system.ca.former
+        && now_ms >= former.replaced_ms + ROTATION_REMINDER_MS
+    {
+        let message = format!(
+            "the certificate authority that was replaced on {} is still trusted; see what needs it \
+             with `cvlanctl cluster ca status`, then run `cvlanctl cluster ca retire`",
+            format_time(former.replaced_ms)
+        );
+        detected.push(("former ca", message));
     }
     let browsers = app.security.certificates.get().into_iter().flatten();
     let is_missing = |one: &InUse| one.purpose == "browsers" && one.validity().is_none();

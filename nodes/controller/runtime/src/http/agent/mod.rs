@@ -20,7 +20,7 @@
 //!  GET  /client/sync                   a node's certificate, Upgrade: cvlan-sync/1 ─► 101 ─► sync: a bare framed stream
 //!  GET  /client/relay                  anyone, 50/s per address, Upgrade: cvlan-relay/1 ─► 101 ─► proves a node's WireGuard key
 //! ```
-//! An expired certificate, or one from another CA, causes a TLS alert before any request.
+//! A certificate from another CA causes a TLS alert before any request. An expired one can only learn why it is refused.
 
 mod about;
 mod flows;

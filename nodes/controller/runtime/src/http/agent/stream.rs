@@ -147,8 +147,8 @@ pub fn switching_protocols(protocol: &'static str) -> Response {
     response
 }
 
-/// Authenticates the node by its certificate. TLS has verified the chain, but not for a resumed
-/// session, so the validity period is checked here too. A vrouter acts for the node that it names.
+/// Authenticates the node by its certificate. TLS has verified the chain, but not the expiry.
+/// A vrouter acts for the node that it names.
 pub(super) async fn authenticate_node(
     app: &App,
     client: &Client,
@@ -166,7 +166,7 @@ pub(super) async fn authenticate_node(
     }
     let agent_epoch =
         uri.query().and_then(|query| query.split('&').find_map(|pair| pair.strip_prefix("epoch=")));
-    let problem = match certificate_holder(app, der, 0).await {
+    let problem = match certificate_holder(app, der).await {
         Err(problem) if problem.code == Refusal::Deleted.code() => problem,
         other => return other,
     };

@@ -92,7 +92,7 @@ async fn authenticate_vrouter(app: &App, client: &Client) -> Result<Arc<VRouter>
         let detail = "this request requires the vrouter's certificate; join with a token first";
         Problem::unauthorized("certificate_missing", detail)
     })?;
-    vrouter::authenticate_vrouter(app, der, 0).await
+    vrouter::authenticate_vrouter(app, der).await
 }
 
 /// Authenticates a vrouter and parses its JSON body. Fails unless this member can write.
@@ -118,7 +118,7 @@ pub(super) async fn gateway_node(
     der: &[u8],
     headers: &HeaderMap,
 ) -> Result<NodeView, Problem> {
-    let vrouter = vrouter::authenticate_vrouter(app, der, 0).await?.id;
+    let vrouter = vrouter::authenticate_vrouter(app, der).await?.id;
     let named = headers.get(NODE).and_then(|value| value.to_str().ok());
     let node: NodeId = named.and_then(|text| text.parse().ok()).ok_or_else(|| {
         let detail = "a vrouter must name the gateway that it acts for: Cvlan-Node: NODE_ID";

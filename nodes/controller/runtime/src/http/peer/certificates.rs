@@ -11,6 +11,7 @@
 use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
 use crate::base::task::spawn_blocking;
+use crate::cluster::member_renewal::renew_if_expired;
 use crate::cluster::runtime::FIRST_STATE_TIMEOUT;
 use crate::security::ca::{
     Ca, CaError, Host, LiveCertificate, SERVER_LIFETIME_MS, Server, server_read,
@@ -67,7 +68,7 @@ impl From<CaError> for ServerCertificateError {
 
 /// Interval between certificate checks, and the retry interval after a failure.
 const RENEW_INTERVAL: Duration = Duration::from_secs(24 * 3600);
-const RENEW_RETRY: Duration = Duration::from_secs(600);
+const RENEW_RETRY: Duration = Duration::from_secs(60);
 /// Retry interval during a CA rotation, since a voter may adopt the new CA slightly later.
 const CA_RETRY: Duration = Duration::from_secs(2);
 /// Delay before asking a voter again at startup.
@@ -352,6 +353,13 @@ async fn renew_member_certificate(app: &App) -> Result<Option<Arc<CertifiedKey>>
         return Ok(None);
     }
     if !signs {
+        let renewed = renew_if_expired(&app.security.keys, &ca, member, &[]).await;
+        if let Some(current) = renewed.map_err(Problem::internal)? {
+            // `follow_ca` still adopts a new CA from the log. Until then its cross certificate is in the chain.
+            return certified(&app.security.keys, &current, None, member, now_ms())
+                .map(Some)
+                .map_err(internal);
+        }
         let key = own_key(&app.security.keys).map_err(internal)?;
         let issued = request_from_voter(app, &key, &[]).await?;
         // Keep the current certificate rather than store one that no peer accepts.

@@ -234,7 +234,7 @@ impl Auth {
         };
         // A lagging cluster member still presents the former CA. A member that is down delays the
         // others only briefly.
-        let (_, waiting) = state.ca_waiting(now_ms, 1);
+        let (_, waiting) = state.ca_waiting(1);
         let former = state.system.ca.former.as_ref();
         let is_presented = waiting.first().is_none_or(|first| first.kind != "member")
             || former.is_some_and(|former| now_ms >= former.replaced_ms + CA_PROPAGATION_MS);

@@ -6,7 +6,7 @@
 
 use crate::base::pem;
 use crate::base::tls::verify_handshake_signatures;
-use crate::security::ca::{CaError, LiveCa, signed_by};
+use crate::security::ca::{CaError, LiveCa, expiry_ms_of, signed_by};
 use crate::security::key_files::{Keys, KeysError};
 use parking_lot::RwLock;
 use rustls::pki_types::pem::PemObject;
@@ -17,6 +17,7 @@ use rustls::{DistinguishedName, Error, RootCertStore};
 use serde::{Deserialize, Serialize};
 use std::fmt::{Debug, Formatter};
 use std::sync::Arc;
+use std::time::Duration;
 
 /// The file in keys/ that lists external CAs. They stay trusted after the setting is removed,
 /// because machines still hold their certificates.
@@ -161,12 +162,16 @@ impl ClientCertVerifier for MachineCas {
         self.own.root_hint_subjects()
     }
 
+    /// An expired certificate passes, because a TLS alert cannot tell an agent that it was disabled or removed.
+    /// Each request checks the expiry, as it must for a resumed session.
     fn verify_client_cert(
         &self,
         end_entity: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
+        let expiry = expiry_ms_of(end_entity).map(Duration::from_millis);
+        let now = expiry.map_or(now, |expiry| now.min(UnixTime::since_unix_epoch(expiry)));
         let own = self.own.verify_client_cert(end_entity, intermediates, now);
         match &self.trust().clients {
             Some(external) if own.is_err() => {

@@ -31,7 +31,9 @@ pub use live::LiveCertificate;
 pub use live_ca::LiveCa;
 pub use machines::MachineCas;
 pub use member::{ANY_MEMBER, MEMBER_LIFETIME_MS, MemberPeer, member_name, member_read};
-pub use peer::{Host, Peer, Server, VRouterPeer, peer_read, server_read, vrouter_read};
+pub use peer::{
+    Host, Peer, Server, VRouterPeer, expiry_ms_of, peer_read, server_read, vrouter_read,
+};
 pub use public::CertificateResolver;
 pub use vrouter::VROUTER_LIFETIME_MS;
 

@@ -91,6 +91,12 @@ pub fn vrouter_read(der: &[u8]) -> Option<VRouterPeer> {
     Some(VRouterPeer { vrouter: VRouterId(id), not_after_ms })
 }
 
+/// The end of a certificate's validity, in milliseconds since 1970.
+pub fn expiry_ms_of(der: &[u8]) -> Option<u64> {
+    let (_, cert) = x509_parser::parse_x509_certificate(der).ok()?;
+    u64::try_from(cert.validity().not_after.timestamp()).ok()?.checked_mul(1000)
+}
+
 /// Returns the id in the only subject alternative name, and the start and end of validity.
 fn subject(der: &[u8], scheme: &str) -> Option<(Uuid, u64, u64)> {
     let (_, cert) = x509_parser::parse_x509_certificate(der).ok()?;

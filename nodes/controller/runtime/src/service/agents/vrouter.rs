@@ -7,17 +7,17 @@
 
 use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
-use crate::security::ca::{Csr, VROUTER_LIFETIME_MS, key_sha256_of, vrouter_read};
+use crate::security::ca::{Csr, key_sha256_of, vrouter_read};
 use crate::service::app::creator;
 use crate::service::app::read_time::ReadTime;
 use crate::service::maintenance::certificates::ca;
-use crate::service::maintenance::certificates::node::GRACE_MS;
-use crate::service::maintenance::certificates::restored_ca::may_have_lost_issuer;
+use crate::service::maintenance::certificates::node::expired;
+use crate::service::maintenance::certificates::readmission;
 use crate::service::maintenance::certificates::step_ca::{Holder, issue};
 use crate::service::{App, Output};
 use cvlan_core::crypto::ca::CaLearner;
 use cvlan_core::id::{TenantId, VRouterId};
-use cvlan_core::rules::{GATEWAYS_LEVEL, timestamp, timestamp_ms};
+use cvlan_core::rules::{GATEWAYS_LEVEL, timestamp};
 use cvlan_core::vrouter::{
     VRouter, VRouterCommand, secret_hash, vrouter_token_parse, vrouter_unknown,
 };
@@ -30,6 +30,8 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Instant;
 use uuid::Uuid;
+
+const NOT_OF_VROUTER: &str = "is not a vrouter certificate";
 
 /// Gets a vrouter by ID or name.
 pub async fn read(
@@ -126,18 +128,21 @@ fn invalid(why: &str) -> Problem {
     Problem::unauthorized("certificate_invalid", detail)
 }
 
-/// Returns the vrouter that holds this DER certificate. The caller has already verified the issuer.
-/// `grace_ms` is the tolerated time since expiry.
-pub async fn authenticate_vrouter(
-    app: &App,
-    der: &[u8],
-    grace_ms: u64,
-) -> Result<Arc<VRouter>, Problem> {
-    let peer = vrouter_read(der).ok_or_else(|| invalid("is not a vrouter certificate"))?;
-    if now_ms() >= peer.not_after_ms.saturating_add(grace_ms) {
-        return Err(invalid("has expired"));
+/// Returns the vrouter that holds this DER certificate. TLS has verified the issuer.
+pub async fn authenticate_vrouter(app: &App, der: &[u8]) -> Result<Arc<VRouter>, Problem> {
+    let peer = vrouter_read(der).ok_or_else(|| invalid(NOT_OF_VROUTER))?;
+    // A removed vrouter must stop forwarding, whatever the dates.
+    let vrouter = named_vrouter(app, peer.vrouter, der).await?;
+    if now_ms() >= peer.not_after_ms {
+        readmission::check_vrouter(app, &vrouter, der)?;
+        return Err(expired());
     }
-    let found = |state: &State| state.vrouters.get(&peer.vrouter).cloned();
+    Ok(vrouter)
+}
+
+/// Returns the vrouter that the certificate names, unless it was removed or has another key.
+async fn named_vrouter(app: &App, id: VRouterId, der: &[u8]) -> Result<Arc<VRouter>, Problem> {
+    let found = |state: &State| state.vrouters.get(&id).cloned();
     let vrouter = match found(&app.log.head().state) {
         Some(vrouter) => vrouter,
         None => {
@@ -159,34 +164,20 @@ pub async fn authenticate_vrouter(
     Ok(vrouter)
 }
 
-/// Returns true if a restore may have lost the issuer of this certificate, and the CSR proves the vrouter's key.
-fn is_from_before_restore(app: &App, der: &[u8], csr: &str) -> bool {
-    let head = app.log.head();
-    let found = vrouter_read(der).and_then(|peer| head.state.vrouters.get(&peer.vrouter));
-    let Some(vrouter) = found else { return false };
-    let last_seen = head.state.vrouter_proto(vrouter).last_seen_at;
-    let registered = vrouter.joined.as_ref().map(|joined| joined.key_sha256);
-    may_have_lost_issuer(app, VROUTER_LIFETIME_MS + GRACE_MS, last_seen.as_ref().map(timestamp_ms))
-        && Csr::read(csr).is_ok_and(|csr| Some(csr.key_sha256) == registered)
-}
-
 /// Renews a vrouter's certificate. The CSR authenticates the vrouter, because it is signed by the
 /// key recorded in the log.
 pub async fn renew(app: &App, body: &v1::RenewRequest) -> Result<v1::RenewResponse, Problem> {
     let secrets = app.security.cluster_keys.require()?;
     let der = CertificateDer::from_pem_slice(body.certificate.as_bytes());
-    let is_restored = der.as_ref().is_ok_and(|der| is_from_before_restore(app, der, &body.csr));
-    let der = der.ok().filter(|der| is_restored || app.security.machine_cas.ever_signed(der));
-    let der = der.ok_or_else(|| invalid("was not issued by this cluster"))?;
-    // A saved copy of a vrouter's state has an old certificate. After a restore the key alone
-    // authenticates the vrouter, so the certificate's dates prove nothing.
-    let grace_ms = if is_restored { u64::MAX } else { GRACE_MS };
-    let vrouter = authenticate_vrouter(app, &der, grace_ms).await?;
+    let der = der.map_err(|_| invalid(NOT_OF_VROUTER))?;
+    let peer = vrouter_read(&der).ok_or_else(|| invalid(NOT_OF_VROUTER))?;
+    let vrouter = named_vrouter(app, peer.vrouter, &der).await?;
     let csr = Csr::read(&body.csr)?;
     if vrouter.joined.as_ref().is_none_or(|joined| joined.key_sha256 != csr.key_sha256) {
         let detail = "the certificate request does not match the key that this vrouter joined with";
         return Err(Problem::unauthorized("csr_other_key", detail));
     }
+    readmission::check_vrouter(app, &vrouter, &der)?;
     let issued = issue(app, &secrets, Holder::VRouter(vrouter.id), &csr).await?;
     ca::record_trust_on_renewal(app, &secrets, CaLearner::VRouter(vrouter.id), body).await?;
     Ok(ca::renew_response(app, &secrets, body, issued))

@@ -13,14 +13,13 @@ use cvlan_core::id::{Seq, TenantId};
 use cvlan_core::machine::StateMachine;
 use cvlan_core::moment::Moment;
 use cvlan_core::rules::{kind_of, tenant_of, timestamp};
-use cvlan_core::settings::{Action, Intent, Plan, RevertScope, diff, diff_events, plan_revert};
+use cvlan_core::settings::{Intent, RevertScope, diff, diff_events, plan_revert};
 use cvlan_core::{Rules, State};
 use cvlan_operations as op;
 use cvlan_proto::v1::{self, Event, ResourceChange};
 use cvlan_raft::Head;
 use cvlan_runtime::base::problem::Problem;
 use cvlan_runtime::base::task::spawn_blocking;
-use cvlan_runtime::security::ca::NODE_LIFETIME_MS;
 use cvlan_runtime::service::app::rollback_timer::StartedTimer;
 use cvlan_runtime::service::{App, Caller};
 use http::StatusCode;
@@ -41,8 +40,6 @@ struct Requested {
     named: Range<u64>,
     scope: RevertScope,
     origin: Origin,
-    /// When the machines that are restored last existed, at the earliest; milliseconds since 1970.
-    time_ms: u64,
     reverts: Option<v1::ChangeOrigin>,
     to: Option<v1::Moment>,
     /// What the changes omit.
@@ -66,7 +63,7 @@ pub async fn revert(
         request.refuse_unchecked(),
     )
     .map_err(|detail| Problem::invalid("revert_invalid", detail))?;
-    let Requested { base, changes, since, named, scope, origin, time_ms, reverts, to, notes } =
+    let Requested { base, changes, since, named, scope, origin, reverts, to, notes } =
         match request.event {
             0 => changes_to_moment(app, caller, tenant, &request).await?,
             _ => changes_of_command(app, caller, tenant, &request).await?,
@@ -81,9 +78,6 @@ pub async fn revert(
     let mut plan = planned.await.map_err(Problem::internal)??;
     plan.notes.extend(notes);
 
-    if context.time_ms.saturating_sub(time_ms) > NODE_LIFETIME_MS {
-        note_expired_certificates(&mut plan);
-    }
     let v1::RevertRequest { dry_run, max_lost, max_gained, .. } = request;
     let output = commit(
         app,
@@ -172,7 +166,6 @@ async fn changes_of_command(
         named,
         scope: RevertScope::Command { force: request.force },
         origin: Origin::RevertCommand(first),
-        time_ms: Rules::time_ms(&event),
         reverts: Some(v1::ChangeOrigin { seq: first.0, ..origin_of(&event) }),
         to: None,
         notes: Vec::new(),
@@ -249,7 +242,6 @@ async fn changes_to_moment(
         named,
         scope,
         origin: Origin::RevertTo(seq),
-        time_ms,
         reverts: None,
         to: Some(v1::Moment { seq: seq.0, time: Some(timestamp(time_ms)) }),
         notes,
@@ -269,25 +261,6 @@ fn zone_note(then: &State, now: &State, tenant: TenantId) -> Option<v1::ChangeNo
         detail: ZONE_STAYS.to_owned(),
         ..Default::default()
     })
-}
-
-/// A deleted machine cannot renew its certificate.
-fn note_expired_certificates(plan: &mut Plan) {
-    let is_restored_machine = |item: &&ResourceChange| {
-        item.action == Action::Create.as_str()
-            && item.record.as_ref().is_some_and(|record| record.enrolment.is_some())
-    };
-    let notes = plan.items.iter().filter(is_restored_machine).map(|item| v1::ChangeNote {
-        kind: item.kind.clone(),
-        id: item.id.clone(),
-        name: item.name.clone(),
-        field: String::new(),
-        code: "certificate_expired".to_owned(),
-        detail: "the restored machine's certificate may have expired; if the machine cannot \
-                 connect, delete it and enrol it again"
-            .to_owned(),
-    });
-    plan.notes.extend(notes);
 }
 
 pub(super) fn origin_of(event: &Event) -> v1::ChangeOrigin {

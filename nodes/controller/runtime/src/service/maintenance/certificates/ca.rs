@@ -19,12 +19,6 @@ use cvlan_core::{Command, Meta, Rules};
 use cvlan_proto::v1::{self, CaPins, CaRecord};
 use cvlan_raft::CommandResponse;
 use http::StatusCode;
-use std::sync::Arc;
-use std::time::Duration;
-use tokio::time::sleep;
-
-/// Interval for checking whether a year has passed since the former CA signed its last certificate.
-const RETIRE_CHECK_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// Builds the log's record of a CA.
 pub fn record(certificate: &[u8]) -> Result<CaRecord, Problem> {
@@ -150,25 +144,4 @@ pub async fn record_trust(app: &App, learner: CaLearner) -> Result<(), Problem> 
     }
     let command = Command::System(SystemCommand::CaLearn { learner });
     app.command(Meta::default(), command).await.map(drop)
-}
-
-/// Retires the former authority once its last certificate has expired and no program needs it. Runs until it is dropped.
-pub async fn run_retirement(app: Arc<App>) {
-    loop {
-        let head = app.log.head();
-        if app.log.is_leader() && head.state.former_ca_has_expired(head.time_ms) {
-            let command = Command::System(SystemCommand::CaRetire { force: false });
-            match app.command(Meta::default(), command).await {
-                Ok(_) => tracing::info!("retired the former certificate authority"),
-                Err(problem) => {
-                    tracing::warn!(
-                        code = problem.code,
-                        detail = %problem.detail,
-                        "failed to retire the former certificate authority; retrying"
-                    );
-                }
-            }
-        }
-        sleep(RETIRE_CHECK_INTERVAL).await;
-    }
 }

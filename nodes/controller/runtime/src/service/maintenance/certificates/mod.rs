@@ -4,5 +4,6 @@ pub mod acme;
 pub(crate) mod acme_client;
 pub mod ca;
 pub mod node;
+pub mod readmission;
 pub mod restored_ca;
 pub mod step_ca;

@@ -5,7 +5,6 @@
 //!  restore with the backup's keys ─► the later CA is lost ─► agents renew by their registered keys, and drop that CA
 //! ```
 
-use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
 use crate::base::random::bytes;
 use crate::security::ca::Ca;
@@ -15,25 +14,6 @@ use cvlan_core::crypto::ca::{CaReplacement, KEY_PURPOSE};
 use cvlan_core::system::SystemCommand;
 use cvlan_core::{Command, Meta};
 use cvlan_proto::v1::CaReplaced;
-
-/// Returns true if an agent may hold a renewable certificate from a CA that a restore lost.
-///
-/// The signature of such a certificate cannot be verified, so its dates prove nothing. The restore and the log bound
-/// them instead. `renewable_ms` is a certificate's lifetime plus the grace period.
-pub fn may_have_lost_issuer(app: &App, renewable_ms: u64, offline_since_ms: Option<u64>) -> bool {
-    let restored_ms = app.security.machine_cas.restored_ms();
-    is_renewable(now_ms(), restored_ms, renewable_ms, offline_since_ms)
-}
-
-fn is_renewable(
-    now_ms: u64,
-    restored_ms: Option<u64>,
-    renewable_ms: u64,
-    offline_since_ms: Option<u64>,
-) -> bool {
-    let is_recent = |ms: u64| now_ms < ms.saturating_add(renewable_ms);
-    restored_ms.is_some_and(is_recent) && offline_since_ms.is_none_or(is_recent)
-}
 
 /// Replays in a restored log the CA rotation that the restored keys reflect.
 ///
@@ -75,33 +55,4 @@ async fn replace(app: &App, own: &Ca) -> Result<(), Problem> {
     };
     let command = SystemCommand::CaReplace(Box::new(CaReplacement { event }));
     app.command(Meta::default(), Command::System(command)).await.map(drop)
-}
-
-#[cfg(test)]
-mod tests {
-    use crate::service::maintenance::certificates::restored_ca::*;
-
-    #[test]
-    fn an_unknown_issuer_extends_no_expired_identity() {
-        for (what, now_ms, restored_ms, offline_since_ms, renewable) in [
-            ("no restore", 1_000, None, None, false),
-            ("online at the backup", 1_099, Some(1_000), None, true),
-            (
-                "every certificate from before the restore has expired",
-                1_100,
-                Some(1_000),
-                None,
-                false,
-            ),
-            ("offline for less than a lifetime", 1_050, Some(1_000), Some(951), true),
-            ("expired after the restore", 1_050, Some(1_000), Some(950), false),
-            ("expired before the restore", 1_050, Some(1_000), Some(900), false),
-        ] {
-            assert_eq!(
-                is_renewable(now_ms, restored_ms, 100, offline_since_ms),
-                renewable,
-                "{what}"
-            );
-        }
-    }
 }

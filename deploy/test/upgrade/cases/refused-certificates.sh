@@ -1,0 +1,41 @@
+# shellcheck shell=bash
+# A machine and a vrouter that were refused stay refused until they are readmitted. Released agents then return from any absence.
+# From: 0.4.0 0.5.0
+# Entry: 0.6.0 Expired certificates
+outage() { # DAYS
+  stop controller-1
+  pass_days "$1"
+  start_controller 1
+  # This ends the retry delays of the released agents.
+  pass_days 1
+  eventually log_in_as_admin
+}
+is_told_to_readmit() { "$@" status >shown || true; grep 'cvlanctl cluster readmit' shown; } # COMMAND…
+
+use_movable_clock
+create_network
+start_machine laptop
+start_machine lost
+start_vrouter --join-token "$(cvlanctl vrouter add edge -o name)"
+eventually vrouter_is_connected
+outage 400
+for log in laptop-ctrl lost-ctrl vrouter; do eventually grep 'cannot renew.*has expired' $log.log; done
+start_machine web
+
+upgrade
+eventually is_connected web
+eventually is_told_to_readmit cli laptop
+eventually is_told_to_readmit vrouterctl --socket /run/vrouter.sock
+cvlanctl cluster readmit laptop
+cvlanctl cluster readmit edge
+
+outage 400
+for machine in laptop web; do eventually is_connected $machine; done
+eventually vrouter_is_connected
+start_machine lost
+eventually is_told_to_readmit cli lost
+cvlanctl node disable lost
+cvlanctl cluster readmit --all
+eventually prints disabled cli lost status
+cvlanctl node enable lost
+eventually is_connected lost
