@@ -200,7 +200,7 @@ groups:
         expr: max by (job, tenant) (cvlan_provisioning_keys_expiring) > 0
         labels: {severity: warning}
         annotations:
-          summary: 'A key that provisions the users of {{ $labels.tenant }} expires soon, or has expired'
+          summary: 'A key that provisions the users of {{ $labels.tenant }} expires soon, has expired, or is missing'
           remedy: '`cvlanctl status` names it. Give the directory a new key, and delete the old one.'
       - alert: CvlanPostgresLate
         expr: max by (job) (cvlan_postgres_writer) == 0

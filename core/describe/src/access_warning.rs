@@ -1,10 +1,11 @@
 //! Finds the access that offboarding missed, or would miss.
 
+use crate::provisioning_warning::{is_from_directory, provisioning_warnings};
 use crate::role_warning::role_warnings;
 use cvlan_core::Actor;
 use cvlan_core::api_key::ApiKey;
 use cvlan_core::auth::access::{Permission, permit};
-use cvlan_core::id::{ApiKeyId, TenantId, UserId};
+use cvlan_core::id::{ApiKeyId, UserId};
 use cvlan_core::name::plural;
 use cvlan_core::policy::selector::Term;
 use cvlan_core::provider::Provider;
@@ -15,10 +16,6 @@ use cvlan_core::webhook::Webhook;
 use cvlan_proto::v1;
 use std::collections::BTreeMap;
 
-const DAY_MS: u64 = 24 * 3_600_000;
-/// How long before its expiry a provisioning key gets a warning.
-const EXPIRY_WARNING_MS: u64 = 14 * DAY_MS;
-
 /// The warnings that follow from the state alone. The limits on keys, users and groups bound the result.
 pub fn access_warnings(state: &State, tenant: &TenantState, now_ms: u64) -> Vec<v1::AccessWarning> {
     let keys = state.api_keys.of(tenant.record.id).filter(|key| !key.has_expired(now_ms));
@@ -26,8 +23,7 @@ pub fn access_warnings(state: &State, tenant: &TenantState, now_ms: u64) -> Vec<
     warnings.extend(tenant.groups.values().filter_map(|group| of_group(tenant, group)));
     warnings.extend(tenant.groups.values().filter_map(|group| of_unconfirmed_users(state, group)));
     warnings.extend(role_warnings(state, tenant.record.id));
-    let expiring = expiring_provisioning_keys(state, tenant.record.id, now_ms);
-    warnings.extend(expiring.map(|key| of_expiring_key(key, now_ms)));
+    warnings.extend(provisioning_warnings(state, tenant.record.id, now_ms));
 
     let is_known = |user: &User| {
         user.identity.as_ref().is_some_and(|it| it.is_in_directory() || it.is_subject_confirmed)
@@ -54,14 +50,6 @@ pub fn access_warnings(state: &State, tenant: &TenantState, now_ms: u64) -> Vec<
     }
     warnings.extend(state.providers_of(tenant.record.id).flat_map(|it| of_unused_links(state, it)));
     warnings
-}
-
-/// An administrator's link does not show that the provider has a directory.
-fn is_from_directory(user: &User) -> bool {
-    user.identity.as_ref().is_some_and(|it| {
-        let is_linked = it.matches_email || it.is_subject_confirmed;
-        !it.external_id.is_empty() || it.is_provisioned() && !is_linked
-    })
 }
 
 /// Warns of users who await their first login, although their account logs in as another user.
@@ -132,37 +120,6 @@ fn of_key(state: &State, key: &ApiKey) -> Option<v1::AccessWarning> {
         &key.name,
         format!("{noun} {} {finding}", key.name),
     ))
-}
-
-/// The keys and trusts that can provision the tenant's users, and that expire soon. An expired key counts only if
-/// provisioning was its purpose.
-pub fn expiring_provisioning_keys(
-    state: &State,
-    tenant: TenantId,
-    now_ms: u64,
-) -> impl Iterator<Item = &ApiKey> {
-    let has_provider = state.providers_of(tenant).next().is_some();
-    state.api_keys.of(tenant).map(|key| &**key).filter(move |key| {
-        let actor = Actor::ApiKey(key.id, String::new());
-        has_provider
-            && key.expires_ms < now_ms + EXPIRY_WARNING_MS
-            && permit(state, &actor, Permission::Provision, tenant).is_ok()
-            && !(key.has_expired(now_ms) && key.scopes.allows(Permission::NetworkWrite))
-    })
-}
-
-fn of_expiring_key(key: &ApiKey, now_ms: u64) -> v1::AccessWarning {
-    let noun = if key.trust.is_some() { "trust" } else { "API key" };
-    let when = match key.expires_ms.saturating_sub(now_ms).div_ceil(DAY_MS) {
-        0 => "has expired".to_owned(),
-        days => format!("expires within {}", plural(days as usize, "day")),
-    };
-    let detail = format!(
-        "{noun} {} {when}. Provisioning of users with an expired credential fails; create a \
-         replacement, then delete this one",
-        key.name
-    );
-    warning("key_expiring", "api_key", key.id.text(), &key.name, detail)
 }
 
 /// `webhook` has its state of delivery.

@@ -14,6 +14,7 @@ pub mod document;
 pub mod lock_notes;
 pub mod new_file;
 pub mod notice;
+pub mod provisioning_warning;
 pub mod range_notes;
 mod role_warning;
 pub mod sentence;

@@ -76,7 +76,7 @@ impl Scopes {
         if self.allows(Permission::NetworkRead) { Ok(()) } else { self.check_provider(name) }
     }
 
-    pub(crate) fn check_provider(&self, name: &str) -> Result<(), Rejection> {
+    pub fn check_provider(&self, name: &str) -> Result<(), Rejection> {
         if self.0.iter().any(|it| it.strip_prefix(PROVISION) == Some(name)) {
             Ok(())
         } else {

@@ -44,6 +44,8 @@ pub struct Provider {
     /// 0 = no limit.
     pub max_age_s: u32,
     pub allows_private_addresses: bool,
+    /// No SCIM client or job provisions the users.
+    pub manual_provisioning: bool,
     /// Event time.
     pub created_ms: u64,
     /// Event time.
@@ -108,6 +110,7 @@ impl Provider {
             lifetime_days: settings.lifetime_days,
             max_age_s: settings.max_age_seconds,
             allows_private_addresses: settings.allows_private_addresses,
+            manual_provisioning: settings.manual_provisioning.unwrap_or_default(),
             ..Self::default()
         }
     }
@@ -134,6 +137,7 @@ impl Provider {
             lifetime_days: self.lifetime_days,
             max_age_seconds: self.max_age_s,
             allows_private_addresses: self.allows_private_addresses,
+            manual_provisioning: self.manual_provisioning.then_some(true),
         }
     }
 }

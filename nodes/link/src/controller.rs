@@ -217,6 +217,7 @@ pub struct ControllerClient {
     node: Option<Uuid>,
     /// Notified when a controller reports that the certificate has expired.
     pub(crate) expired: Arc<Notify>,
+    renewal_refusal: Arc<Mutex<Option<String>>>,
 }
 
 /// A connection that was upgraded to a byte stream.
@@ -260,6 +261,7 @@ impl ControllerClient {
             quiet,
             node: None,
             expired: Arc::default(),
+            renewal_refusal: Arc::default(),
         })
     }
 
@@ -269,6 +271,15 @@ impl ControllerClient {
         let https = HttpsClient::for_agent(tls, OPTIONS, self.proxy.clone(), self.quiet)?;
         *self.https.lock() = https;
         Ok(())
+    }
+
+    /// Why a controller refused the latest renewal of the certificate, with the remedy.
+    pub fn renewal_refusal(&self) -> Option<String> {
+        self.renewal_refusal.lock().clone()
+    }
+
+    pub(crate) fn set_renewal_refusal(&self, refusal: Option<String>) {
+        *self.renewal_refusal.lock() = refusal;
     }
 
     fn https(&self) -> HttpsClient {

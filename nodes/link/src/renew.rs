@@ -10,7 +10,7 @@
 //! tells the controller that the machine trusts the new CA.
 
 use crate::backoff::jittered;
-use crate::controller::{ControllerClient, ControllerError, ControllerUrl};
+use crate::controller::{ControllerClient, ControllerError, ControllerUrl, DISABLED};
 use crate::enrol::{EnrolError, KEY_MISMATCH, csr_pem, identity_tls, key_of, matches_key};
 use crate::https::utc;
 use crate::store::{Identity, Store, StoreError};
@@ -99,7 +99,15 @@ async fn run(
             }
             continue;
         }
-        match request_certificate(path, &identity, (&pins, unreported), &urls).await {
+        let result = request_certificate(path, &identity, (&pins, unreported), &urls).await;
+        controller.set_renewal_refusal(match &result {
+            // The sync stream reports a disabled node, and notices sooner when that ends.
+            Err(EnrolError::Refused { code, detail }) if code != DISABLED => {
+                Some(format!("the controller does not renew the certificate: {detail}"))
+            }
+            Ok(_) | Err(_) => None,
+        });
+        match result {
             Ok(response) => {
                 let (certificate, ca_chain) = (response.certificate, response.ca_chain.concat());
                 {
@@ -121,11 +129,11 @@ async fn run(
             Err(error) => {
                 let remaining =
                     Duration::from_secs(u64::try_from(validity.end - now).unwrap_or_default());
-                tracing::warn!(
-                    "cannot renew the certificate, which is valid for another {}: {error}; \
-                     retrying",
-                    plural(remaining.as_secs() as usize / 3600, "hour")
-                );
+                let state = match remaining.as_secs() as usize {
+                    0 => "has expired".to_owned(),
+                    seconds => format!("is valid for another {}", plural(seconds / 3600, "hour")),
+                };
+                tracing::warn!("cannot renew the certificate, which {state}: {error}; retrying");
                 let retry_delay = (remaining / 24).clamp(RETRY_BOUNDS.0, RETRY_BOUNDS.1);
                 let pause =
                     jittered(if unreported.is_some() { RETRY_BOUNDS.0 } else { retry_delay });
@@ -226,6 +234,8 @@ async fn request_certificate(
             Err(ControllerError::Problem { code, detail, .. }) => {
                 last_error = EnrolError::Refused { code, detail }
             }
+            // A refusal has the remedy, so an unreachable controller must not hide it.
+            Err(_) if matches!(last_error, EnrolError::Refused { .. }) => {}
             Err(error) => last_error = crypto(error.to_string()),
         }
     }

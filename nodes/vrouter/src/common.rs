@@ -90,7 +90,11 @@ impl Common {
     /// The full status, including the gateways.
     pub fn status(&self) -> Status {
         let gateways = self.gateways.borrow().values().cloned().collect();
-        Status { gateways, ..self.status.borrow().clone() }
+        let mut status = Status { gateways, ..self.status.borrow().clone() };
+        if let Some(refusal) = self.controller.renewal_refusal().filter(|_| !status.connected) {
+            status.error = refusal;
+        }
+        status
     }
 
     /// Periodically resolves the endpoint's host name, because machines are only ever sent

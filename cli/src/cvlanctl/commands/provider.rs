@@ -127,6 +127,10 @@ pub struct ProviderFlags {
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true)]
     #[arg(default_missing_value = "true")]
     allow_private_addresses: Option<bool>,
+    /// No SCIM client or job provisions the users, so do not warn if no API key can
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true)]
+    #[arg(default_missing_value = "true")]
+    manual_provisioning: Option<bool>,
 }
 
 /// Table columns of a provider.
@@ -154,6 +158,7 @@ pub const NOUN: Noun<Provider> = Noun {
         "ca" wide: if it.ca_certificate.is_empty() { "public" } else { "custom" },
         "created" wide: it.created_at,
         "revision" wide: it.revision,
+        "manual-provisioning" wide: it.manual_provisioning(),
         "id" wide: it.id,
     },
 };
@@ -212,6 +217,7 @@ impl ProviderFlags {
             lifetime_days: self.lifetime,
             max_age_seconds: self.fresh,
             allows_private_addresses: self.allow_private_addresses,
+            manual_provisioning: self.manual_provisioning,
         })
     }
 }

@@ -64,6 +64,10 @@ pub(super) fn merge(old: ProviderSettings, request: ProviderRequest) -> Provider
         allows_private_addresses: request
             .allows_private_addresses
             .unwrap_or(old.allows_private_addresses),
+        manual_provisioning: request
+            .manual_provisioning
+            .or(old.manual_provisioning)
+            .filter(|it| *it),
     }
 }
 

@@ -29,6 +29,7 @@ pub(super) const RESOURCE: Resource = Resource {
         Field::value("lifetimeDays"),
         Field::value("maxAgeSeconds"),
         Field::value("allowsPrivateAddresses"),
+        Field::value("manualProvisioning"),
         Field::value("caCertificateSha256"),
     ],
     permission: Permission::UsersWrite,
@@ -78,6 +79,7 @@ fn read(lookup: Lookup<'_>, id: &str) -> Option<Record> {
         lifetime_days,
         max_age_seconds,
         allows_private_addresses,
+        manual_provisioning,
     } = provider.to_settings();
     let fingerprint =
         (!ca_certificate.is_empty()).then(|| hex::encode(Sha256::digest(ca_certificate)));
@@ -97,6 +99,7 @@ fn read(lookup: Lookup<'_>, id: &str) -> Option<Record> {
         .with("lifetimeDays", lifetime_days)
         .with("maxAgeSeconds", max_age_seconds)
         .with("allowsPrivateAddresses", allows_private_addresses)
+        .with_list("manualProvisioning", manual_provisioning.map(|it| it.to_string()))
         .with_list("caCertificateSha256", fingerprint);
     Some(Record::new(&provider.name, fields))
 }

@@ -2,6 +2,7 @@
 # A machine and a vrouter that were refused stay refused until they are readmitted. Released agents then return from any absence.
 # From: 0.4.0 0.5.0
 # Entry: 0.6.0 Expired certificates
+# Entry: 0.6.0 `cvlancli status`
 outage() { # DAYS
   stop controller-1
   pass_days "$1"
@@ -34,7 +35,12 @@ for machine in laptop web; do eventually is_connected $machine; done
 eventually vrouter_is_connected
 start_machine lost
 eventually is_told_to_readmit cli lost
+eventually refuses '(refused)' cli lost status
+prints 'cluster readmit' cvlanctl node refusals
+eventually prints 'machine lost of acme is refused' cvlanctl status
 cvlanctl node disable lost
+cvlanctl status >shown 2>&1
+fails grep 'is refused' shown
 cvlanctl cluster readmit --all
 eventually prints disabled cli lost status
 cvlanctl node enable lost

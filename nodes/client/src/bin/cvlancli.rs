@@ -289,7 +289,8 @@ async fn run(cli: Cli) -> Result<bool> {
             let found = daemon.status().await?;
             status::show(&found, verbose, output)?;
             // A startup probe must not restart an agent that is waiting for approval.
-            let is_up = if ready { found.is_ready() } else { !found.is_cut_off() };
+            let is_up =
+                if ready { found.is_ready() } else { !found.is_cut_off() && !found.is_refused() };
             return Ok(is_up && (!check || found.is_healthy()));
         }
         Command::Join(options) => return join::run(&daemon, &options, output).await,

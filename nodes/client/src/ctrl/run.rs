@@ -460,6 +460,7 @@ async fn sync_until_removed(
     let status = || -> Result<Status> {
         let mut status = status::from_store(&shared.store.borrow())?;
         status.add_live_state(&shared.live.borrow());
+        status.renewal_refusal = controller.renewal_refusal();
         status.warnings.extend(shared.hosts_warning.borrow().clone());
         status.warnings.extend(shared.offers_warning.borrow().clone());
         Ok(status)

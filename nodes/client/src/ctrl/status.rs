@@ -21,6 +21,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
+use std::time::UNIX_EPOCH;
 use tokio::time::timeout;
 
 pub use cvlan_link::local::{AWAY, UNREACHED};
@@ -97,6 +98,9 @@ pub struct Status {
     /// Expiry of its certificate, in RFC 3339 format. It is renewed well before then.
     #[serde(default)]
     pub certificate_until: String,
+    /// Why a controller refused the latest renewal of the certificate, with the remedy.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub renewal_refusal: Option<String>,
     /// The log position it is synced to; empty before the first sync.
     pub checkpoint: String,
     /// Full maps received since the daemon started.
@@ -305,6 +309,22 @@ impl Status {
     pub fn is_ready(&self) -> bool {
         !self.addresses.is_empty()
             && self.data_plane.as_ref().is_some_and(|checkpoint| !checkpoint.is_empty())
+    }
+
+    fn has_certificate_expired(&self) -> bool {
+        let until = serde_json::from_value::<Timestamp>(self.certificate_until.as_str().into());
+        let now_s = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+        until.is_ok_and(|until| until.seconds.unsigned_abs() <= now_s)
+    }
+
+    pub fn certificate_summary(&self) -> String {
+        let state = if self.has_certificate_expired() { "expired on" } else { "valid until" };
+        format!("{state} {}", self.certificate_until)
+    }
+
+    /// Returns true if the machine cannot connect, because the controller does not renew its certificate.
+    pub fn is_refused(&self) -> bool {
+        self.renewal_refusal.is_some() && !self.connected && self.has_certificate_expired()
     }
 
     /// Fails if this machine is not enrolled.
@@ -668,7 +688,7 @@ impl fmt::Display for Status {
             writeln!(f, "internet     through {exit}{blocked}")?;
         }
         writeln!(f, "controller   {stream}")?;
-        writeln!(f, "certificate  valid until {}", self.certificate_until)?;
+        writeln!(f, "certificate  {}", self.certificate_summary())?;
         writeln!(f, "checkpoint   {}", self.checkpoint)?;
         let data_plane = match self.data_plane.as_deref() {
             None => "not responding",

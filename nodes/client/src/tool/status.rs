@@ -47,7 +47,8 @@ fn text(status: &Status, verbose: bool) -> String {
     let mut line = |term: &str, value: &str| _ = writeln!(text, "{term:<12} {value}");
     let Status { name, cvlan, tenant, addresses, .. } = status;
     line("machine", &format!("{name} in {cvlan} of {tenant}"));
-    line("node", &format!("{} ({})", status.node_id, status.status));
+    let state = if status.is_refused() { "refused" } else { &status.status };
+    line("node", &format!("{} ({state})", status.node_id));
     line("addresses", &addresses.join(", "));
     if !status.networks.is_empty() {
         line("router for", &status.networks.join(", "));
@@ -87,10 +88,12 @@ fn text(status: &Status, verbose: bool) -> String {
         (true, false) => format!("not connected: {}", status.error),
     };
     line("controller", &controller);
-    if status.running && !status.connected && status.is_ready() {
+    if let Some(refusal) = &status.renewal_refusal {
+        line(if status.is_refused() { "remedy" } else { "warning" }, refusal);
+    } else if status.running && !status.connected && status.is_ready() {
         line("remedy", PORTAL_REMEDY);
     }
-    line("certificate", &format!("valid until {}", status.certificate_until));
+    line("certificate", &status.certificate_summary());
     if let Some(at) = status.key_expires_at {
         line("key expiry", &at.to_utc_text());
     }
@@ -213,6 +216,29 @@ mod tests {
     use crate::ctrl::status::PeerStatus;
     use cvlan_tunnel::DropReason;
     use cvlan_tunnel_state::report::drop_counters;
+
+    #[test]
+    fn a_refused_renewal_replaces_the_portal_remedy() {
+        for (until, refusal, expected) in [
+            ("2020-01-01T00:00:00Z", Some("why"), ["(refused)", "remedy       why", "expired on"]),
+            ("2020-01-01T00:00:00Z", None, ["(active)", PORTAL_REMEDY, "expired on"]),
+            ("2999-01-01T00:00:00Z", Some("why"), ["(active)", "warning      why", "valid until"]),
+        ] {
+            let status = Status {
+                name: "web".into(),
+                status: "active".into(),
+                addresses: vec!["100.64.0.2/24".into()],
+                data_plane: Some("1".into()),
+                running: true,
+                certificate_until: until.into(),
+                renewal_refusal: refusal.map(Into::into),
+                ..Status::default()
+            };
+            let shown = text(&status, false);
+            assert!(expected.iter().all(|it| shown.contains(it)), "{shown}");
+            assert_eq!(shown.contains(PORTAL_REMEDY), refusal.is_none());
+        }
+    }
 
     #[test]
     fn the_verbose_form_has_every_value_that_cvlan_ctrl_prints() {

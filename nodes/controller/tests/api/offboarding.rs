@@ -5,6 +5,9 @@ use crate::common::{Controller, PASSWORD, Session};
 use crate::provisioning::{create, patch, scim, set_up};
 use crate::scopes::{administrator, scoped_key};
 use crate::sso::Fixture;
+use cvlan_admin::service::resources::api_key::sweep;
+use cvlan_describe::provisioning_warning::provisioning_warnings;
+use cvlan_runtime::base::clock::now_ms;
 use serde_json::{Value, json};
 
 const USERS: &str = "/tenants/acme/users";
@@ -241,6 +244,50 @@ async fn warnings_name_tokens_that_outlive_their_creator_and_expiring_provisioni
     found.sort();
     expected.sort();
     assert_eq!(found, expected);
+    assert!(
+        admin.controller.metrics().contains("cvlan_provisioning_keys_expiring{tenant=\"acme\"} 1")
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_warning_lasts_until_provisioning_works_or_is_manual() {
+    const KEYS: &str = "/tenants/acme/api-keys";
+    const DAY_S: u64 = 86_400;
+    let f = Fixture::new().await;
+    let admin = f.admin();
+    let app = admin.controller.running.app();
+    let add_key = async |name: &str, scope: Option<&str>| {
+        let key = json!({"name": name, "role": "tenantadmin", "scopes": scope.map(|it| [it]), "expiresInSeconds": 360 * DAY_S});
+        admin.post(KEYS, key).await.expect(201);
+    };
+    let after_200_days = async || {
+        let then_ms = now_ms() + 200 * DAY_S * 1000;
+        sweep(app, then_ms).await.unwrap();
+        let state = &app.log.head().state;
+        let found =
+            provisioning_warnings(state, state.tenant_find("acme").unwrap().record.id, then_ms);
+        found.iter().map(|it| format!("{} {}", it.code, it.name)).collect::<String>()
+    };
+    assert_eq!(after_200_days().await, "", "no user was provisioned");
+    let key = scoped_key(&admin, "scim", "provision:corp").await;
+    create(&key, "/Users", json!({"userName": "bob"})).await;
+    add_key("terraform", None).await;
+    assert_eq!(after_200_days().await, "key_expiring scim");
+    add_key("next", Some("provision:corp")).await;
+    assert_eq!(after_200_days().await, "");
+
+    admin.delete(&format!("{KEYS}/next")).await.expect(204);
+    assert_eq!(after_200_days().await, "", "the key without scopes may be the directory's");
+    admin.delete(&format!("{KEYS}/terraform")).await.expect(204);
+    admin.post("/tenants/acme/providers", provider("other")).await.expect(201);
+    add_key("other", Some("provision:other")).await;
+    for (is_manual, expected) in [(true, ""), (false, "provisioning_stopped corp")] {
+        admin
+            .patch("/tenants/acme/providers/corp", json!({"manualProvisioning": is_manual}))
+            .await
+            .expect(200);
+        assert_eq!(warnings(&admin).await.concat(), expected);
+    }
     assert!(
         admin.controller.metrics().contains("cvlan_provisioning_keys_expiring{tenant=\"acme\"} 1")
     );

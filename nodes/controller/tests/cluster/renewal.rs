@@ -83,6 +83,10 @@ async fn a_machine_that_was_refused_before_the_upgrade_needs_a_readmission() {
         {
             send(cluster.http.post(&url).json(&machine.renewal(certificate))).await.expect(status);
         }
+        let warnings = cluster.get(0, "/cluster").await.expect(200).body["warnings"].to_string();
+        assert_eq!(warnings.contains(&format!("readmit {node}")), status == 401, "{warnings}");
+        let refusals = cluster.get(0, "/tenants/acme/refusals").await.expect(200).body;
+        assert_eq!(refusals["items"].as_array().unwrap().len(), 1, "{refusals}");
     };
     check(&cluster, 401).await;
 

@@ -6,7 +6,7 @@ use cvlan_core::State;
 use cvlan_core::gateway::Gateway;
 use cvlan_core::rollout::RolloutState;
 use cvlan_core::state::TenantState;
-use cvlan_describe::access_warning::expiring_provisioning_keys;
+use cvlan_describe::provisioning_warning::provisioning_warnings;
 
 /// Returns true if the gateway has an active vrouter and forwards packets.
 fn is_up(tenant: &TenantState, gateway: &Gateway) -> bool {
@@ -66,11 +66,11 @@ fn ranges(out: &mut MetricWriter, state: &State) {
     }
 }
 
-/// Writes the number of expiring provisioning keys of each tenant that has an identity provider.
+/// Writes the number of expiring or missing provisioning keys of each tenant that has an identity provider.
 pub(super) fn expiring_keys(out: &mut MetricWriter, state: &State, now_ms: u64) {
     let tenants = state.tenants.values().map(|it| &it.record);
     for tenant in tenants.filter(|it| state.providers_of(it.id).next().is_some()) {
-        let count = expiring_provisioning_keys(state, tenant.id, now_ms).count();
+        let count = provisioning_warnings(state, tenant.id, now_ms).len();
         out.sample("cvlan_provisioning_keys_expiring", &[&tenant.slug], count);
     }
 }

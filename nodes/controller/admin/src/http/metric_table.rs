@@ -124,7 +124,7 @@ metrics! {
     gauge "cvlan_postgres_writer" []
         "1 if this controller writes the PostgreSQL view.";
     gauge "cvlan_provisioning_keys_expiring" ["tenant"]
-        "API keys and trusts that can provision users, and that expire within 14 days or have expired.";
+        "API keys and trusts for provisioning users that expire within 14 days, have expired without a replacement, or are missing.";
     gauge "cvlan_raft_applied_index" []
         "Index of the last entry applied here.";
     gauge "cvlan_raft_committed_index" []

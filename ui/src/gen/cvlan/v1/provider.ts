@@ -43,6 +43,8 @@ export interface Provider {
   revision: string;
   /** The base URL for the provider's SCIM client. */
   scimUrl: string;
+  /** Absent means false. */
+  manualProvisioning?: boolean | undefined;
 }
 
 /**
@@ -115,7 +117,11 @@ export interface ProviderRequest {
     | number
     | undefined;
   /** The issuer may have a private or loopback address, and may use http. Only a superadmin sets it. */
-  allowsPrivateAddresses?: boolean | undefined;
+  allowsPrivateAddresses?:
+    | boolean
+    | undefined;
+  /** No SCIM client or job provisions the users, so the lack of a credential for that causes no warning. Requires feature level 12. */
+  manualProvisioning?: boolean | undefined;
 }
 
 /** ProviderList is the response to GET tenants/{t}/providers and GET providers, sorted by name. */
@@ -150,6 +156,8 @@ export interface ProviderSettings {
   lifetimeDays: number;
   maxAgeSeconds: number;
   allowsPrivateAddresses: boolean;
+  /** Absent means false. Since feature level 12. */
+  manualProvisioning?: boolean | undefined;
 }
 
 export interface ProviderDeleted {

@@ -5,8 +5,10 @@
 use crate::service::call::{Call, Reply};
 use cvlan_core::Command;
 use cvlan_core::fault::errno_strip;
+use cvlan_core::id::TenantId;
 use cvlan_core::machine::CLOCK_SKEW_MAX_MS;
 use cvlan_core::system::SystemCommand;
+use cvlan_describe::provisioning_warning::provisioning_warnings;
 use cvlan_operations as op;
 use cvlan_runtime::base::clock::now_ms;
 use cvlan_runtime::security::ca::{InUse, Validity};
@@ -127,7 +129,16 @@ pub fn warnings(app: &App) -> Vec<String> {
     let step_ca = app.security.step_ca.iter().flat_map(|step_ca| step_ca.faults());
     let logged =
         acme_faults.chain(step_ca).chain(app.observations.failure()).chain(app.zones.faults());
-    detected.chain(logged).map(|message| errno_strip(&message)).collect()
+    let state = &app.log.head().state;
+    // The access warnings of a tenant omit the providers of global users.
+    let global =
+        provisioning_warnings(state, TenantId::default(), now_ms()).into_iter().map(|it| it.detail);
+    detected
+        .chain(logged)
+        .chain(app.refusals.renewals.warnings(state))
+        .chain(global)
+        .map(|message| errno_strip(&message))
+        .collect()
 }
 
 /// Logs each warning when it appears, and again daily. Runs until dropped.

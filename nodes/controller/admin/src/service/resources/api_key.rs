@@ -13,6 +13,7 @@ use cvlan_core::id::{ApiKeyId, TenantId};
 use cvlan_core::rules::LEVEL_9;
 use cvlan_core::rules::{LEVEL_7, timestamp};
 use cvlan_core::{Command, Meta, State};
+use cvlan_describe::provisioning_warning::unreplaced_keys;
 use cvlan_operations as op;
 use cvlan_proto::v1;
 use cvlan_runtime::base::clock::now_ms;
@@ -133,7 +134,7 @@ pub async fn report_uses(app: &App) -> Result<usize, Problem> {
 }
 
 /// Deletes keys that expired long before `now_ms`. Returns their number. The key of a webhook stays, because its
-/// deletion would pause that webhook.
+/// deletion would pause that webhook. So does a key that a warning about provisioning depends on.
 pub async fn sweep(app: &App, now_ms: u64) -> Result<usize, Problem> {
     let state = app.log.head().state.clone();
     let is_past_retention = |key: &ApiKey| key.expires_ms.saturating_add(RETENTION_MS) < now_ms;
@@ -144,6 +145,9 @@ pub async fn sweep(app: &App, now_ms: u64) -> Result<usize, Problem> {
             let url_key = with_api_key(app, webhook).await?.url_key();
             expired.retain(|key| Some(key.id) != url_key);
         }
+    }
+    for unreplaced in unreplaced_keys(&state, now_ms) {
+        expired.retain(|key| key.id != unreplaced.id);
     }
     expired.truncate(SWEEP_BATCH_MAX);
 

@@ -7,8 +7,8 @@ use cvlan_core::Command;
 use cvlan_core::id::{ProviderId, TenantId};
 use cvlan_core::provider::request::client_secret_check;
 use cvlan_core::provider::{ProviderChange, ProviderCommand, provider_unknown};
-use cvlan_core::rules::LEVEL_8;
 use cvlan_core::rules::kind_of;
+use cvlan_core::rules::{LEVEL_8, LEVEL_12};
 use cvlan_operations as op;
 use cvlan_proto::v1;
 use cvlan_runtime::base::clock::now_ms;
@@ -60,6 +60,10 @@ async fn write(
 ) -> Reply<v1::Provider> {
     let (app, caller, tenant) = (&cx.app, cx.caller()?, cx.tenant_id());
     app.require_level(LEVEL_8)?;
+    // An older leader would ignore the field.
+    if request.manual_provisioning() {
+        app.require_level(LEVEL_12)?;
+    }
     check_certificates(request.ca_certificate())
         .map_err(|detail| Problem::invalid("provider_invalid", detail))?;
     let seal = |secret: String| -> Result<v1::Sealed, Problem> {
