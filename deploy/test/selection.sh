@@ -50,6 +50,8 @@ select_for_deploy() { # PATH
     recipes/*) echo 'stage recipes' ;;
     terraform/*) echo 'campaign terraform' ;;
     test/resolvers/*) echo 'stage resolvers' ;;
+    test/upgrade/lib.sh | test/upgrade/clock.c) printf '%s\n' 'campaign upgrade' 'campaign years' ;;
+    test/years/*) echo 'campaign years' ;;
     test/upgrade/*) echo 'campaign upgrade' ;;
     test/changed.sh | test/selection*.sh) echo 'stage selection' ;;
     tidy/tests/*) echo 'tests package(=cvlan-tidy)' ;;

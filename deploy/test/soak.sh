@@ -13,12 +13,16 @@ stage_simulation() {
   nextest simulation -p cvlan-simulation --test '*' -E 'binary(soak) | test(/_at_scale$/)'
 }
 # At full size most of these tests are CPU-bound, so more concurrency only makes each one slower.
-stage_rust() { nextest default --workspace --test-threads num-cpus --ignore-default-filter -E 'not package(cvlan-simulation) & test(/_(at_scale|in_soak)$/)'; }
+stage_rust() { nextest default --workspace --test-threads num-cpus --ignore-default-filter -E 'not package(cvlan-simulation) & test(/_(at_scale|in_soak)$/) & not test(/^years::/)'; }
 stage_browser() { cd ui && isolated npm run --silent e2e; }
 stage_packages() { deploy/package/test.sh "$programs" lifecycle "$package_build"; }
 stage_fleet() { deploy/package/test.sh "$programs" fleet "$package_build"; }
 stage_story() { deploy/package/test.sh "$programs" story "$package_build"; }
 stage_upgrade() { deploy/test/upgrade/test.sh "$programs"; }
+stage_years() {
+  cargo nextest run --profile years -p cvlan-controller --test api
+  deploy/test/years/test.sh "$programs"
+}
 stage_builder() { deploy/container/test-dist.sh "$programs"; }
 stage_kubernetes() { deploy/container/kubernetes.sh "$programs"; }
 # Without OpenTofu the script still checks the provider, and reports its scenarios as skipped.
@@ -26,7 +30,7 @@ stage_terraform() { deploy/test/install.sh tofu || [ $? = 77 ]; deploy/terraform
 stage_cuts() { "$programs/cvlan-lab" cut --seed "${SEED:-1}" --times 5; }
 stage_torture() { "$programs/cvlan-lab" torture --seed "${SEED:-1}" --seconds 75; }
 
-stages_select simulation rust browser packages story fleet builder kubernetes terraform cuts torture recipes contract resolvers upgrade
+stages_select simulation rust browser packages story fleet builder kubernetes terraform cuts torture recipes contract resolvers upgrade years
 stages_begin
 package_build=$(mktemp -d) || exit
 trap 'rm -rf "$package_build"' EXIT
@@ -34,6 +38,6 @@ stages_prepare
 lane simulation
 lane fleet builder kubernetes terraform torture cuts rust browser
 # `packages` mostly waits for timers, so it runs beside the many containers of `fleet`.
-lane packages story resolvers recipes contract upgrade
+lane packages story resolvers recipes contract upgrade years
 wait
 stages_report

@@ -65,4 +65,5 @@ mod totp;
 mod trust;
 mod warnings;
 mod webhook;
+mod years;
 mod zone;
