@@ -39,7 +39,7 @@ ln "$tree/bin/"{cvland,cvlancli}
 for program in "$tree"/bin/*; do
   [ -n "$native_archive" ] || SOURCE_DATE_EPOCH=$commit_time deploy/package/man.sh "$program" "$tree/share/man/man1"
 done
-install -m 644 deploy/systemd/*.{service,path,socket} "$tree/lib/systemd/system"
+install -m 644 deploy/systemd/*.{service,path,socket,timer} "$tree/lib/systemd/system"
 install -D -m 644 deploy/systemd/sysusers.conf "$tree/lib/sysusers.d/cvlan.conf"
 for program in cvlanctl cvlancli vrouterctl; do
   [ -z "$native_archive" ] || continue

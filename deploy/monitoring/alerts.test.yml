@@ -42,6 +42,8 @@ tests:
       - {series: 'cvlan_policy_tests_failing{job="c", instance="m1", tenant="acme"}', values: '0x120'}
       - {series: 'cvlan_site_connected{job="c", instance="m1", tenant="acme", cvlan="office", site="vienna"}', values: '1x120'}
       - {series: 'cvlan_backup_failing{job="c", instance="m1"}', values: '0x120'}
+      - {series: 'cvlan_backup_directory_missing{job="c", instance="m1"}', values: '0x120'}
+      - {series: 'cvlan_backup_lag_seconds{job="c", instance="m1"}', values: '20x120'}
       - {series: 'cvlan_history_export_failing{job="c", instance="m1"}', values: '0x120'}
       - {series: 'cvlan_applied_seq{job="c", instance="m1"}', values: '20000+100x120'}
       - {series: 'cvlan_sink_seq{job="c", instance="m1", number="1", sink="file:/x"}', values: '19900+100x120'}
@@ -89,6 +91,8 @@ tests:
       - {series: 'cvlan_policy_tests_failing{job="c", instance="m1", tenant="acme"}', values: '2x120'}
       - {series: 'cvlan_site_connected{job="c", instance="m1", tenant="acme", cvlan="office", site="vienna"}', values: '0x120'}
       - {series: 'cvlan_backup_failing{job="c", instance="m1"}', values: '1x120'}
+      - {series: 'cvlan_backup_directory_missing{job="c", instance="m1"}', values: '1x120'}
+      - {series: 'cvlan_backup_lag_seconds{job="c", instance="m2"}', values: '0+60x120'}
       - {series: 'cvlan_history_export_failing{job="c", instance="m1"}', values: '1x120'}
       - {series: 'cvlan_applied_seq{job="c", instance="m1"}', values: '20000+100x120'}
       # The first sink is failing, and the second is slow.
@@ -122,6 +126,7 @@ tests:
           - {labels: '{alertname="CvlanPolicyTestFails"}', value: 1}
           - {labels: '{alertname="CvlanSiteDown"}', value: 1}
           - {labels: '{alertname="CvlanBackupFails"}', value: 1}
+          - {labels: '{alertname="CvlanBackupBehind"}', value: 2}
           - {labels: '{alertname="CvlanBackupOld"}', value: 2}
           - {labels: '{alertname="CvlanHistoryExportFails"}', value: 1}
           - {labels: '{alertname="CvlanSinkLate"}', value: 2}

@@ -144,6 +144,13 @@ groups:
         annotations:
           summary: 'Controller {{ $labels.instance }} cannot create backups'
           remedy: Its log shows the cause. Usually --backup-dir is full or not writable.
+      - alert: CvlanBackupBehind
+        expr: cvlan_backup_directory_missing == 1 or cvlan_backup_lag_seconds > 120
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: 'The backup directory of {{ $labels.instance }} is gone, or lacks recent events or keys'
+          remedy: '`cvlanctl status` at that controller shows the cause, and how many events a restore would lose.'
       - alert: CvlanBackupOld
         # With --backup-dir, two intervals. Otherwise a week since the last `cvlanctl cluster backup`.
         expr: >-

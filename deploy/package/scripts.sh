@@ -67,6 +67,7 @@ for unit in $units; do set -- "$@" "lib/systemd/system/$unit"; done
 case $units in *cvlan-ctrl*)
   for unit in cvlan-user.service cvlan-helper.socket cvlan-helper@.service cvlan-ssh.socket cvlan-ssh@.service; do set -- "$@" "lib/systemd/system/$unit"; done
 esac
+case $units in *cvlan-api*) set -- "$@" lib/systemd/system/cvlan-backup-host.service lib/systemd/system/cvlan-backup-host.timer ;; esac
 for program in $programs; do set -- "$@" "bin/$program"; done
 for file in "$@"; do
   file=/usr/local/$file

@@ -441,7 +441,7 @@ case_lock() {
   container_remove vault
   echo "a locked machine refuses a version that ignores the lock, and does not start one"
 }
-# The drill of docs/backup.md. A new container replaces ctl, and has its name and address afterwards.
+# The restore without a recovery key. A new container replaces ctl, and has its name and address afterwards.
 case_restore() {
   local password=a-password-for-the-drill login
   must ctl "{ sed -n 's/.*\"password\": *\"\([^\"]*\)\".*/\1/p' /var/lib/cvlan-api/keys/bootstrap; echo $password; } |

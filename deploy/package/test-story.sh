@@ -135,8 +135,10 @@ chapter_wider_range() {
 chapter_restore() {
   local password pin
   password=$(on ctl 'cat /var/lib/cvlan-api/keys/bootstrap' | jq -er .password)
-  open_guide backup.md 'The drill, before you need it'
-  run_before 'cvlan-api restore'
+  type_command ctl 'cvlanctl node disable web --yes' || fail "node disable"
+  await type_command ctl 'cvlanctl status | grep "lacks 0 events; continuous"'
+  on ctl 'tar -C /var/lib --exclude=".*" -c cvlan-backups | tar -C /shared -x' || fail "the copy of the backup"
+  run_guide backup.md 'Rehearse a restore'
 
   container_remove ctl
   add_host ctl
@@ -144,11 +146,14 @@ chapter_restore() {
   use_systemd_resolved ctl
   add_public_address
   type_command ctl 'sudo dpkg -i cvlan-controller_*.deb cvlan-gateway_*.deb' || fail "the packages on the new host"
-  run_through ' setup '
-  pin=$(grep -oPm 1 '^cvlanctl login .* \Ksha256:\w+' "$output") || fail "setup printed no login command"
+  open_guide backup.md Restore
+  run_through ' restore '
+  pin=$(grep -oPm 1 '^cvlanctl login .* \Ksha256:\w+' "$output") || fail "restore printed no login command"
   replace sha256:… "$pin"
   replace 'cvlanctl login' "CVLAN_PASSWORD=$password cvlanctl login"
   run_rest
+  type_command ctl 'cvlanctl node list | grep "^web .* disabled"' || fail "the restore lost the last revocation"
+  type_command ctl 'cvlanctl node enable web' || fail "node enable"
   await zone_is_healthy
   check_unattended_renewal web db "$wiki"
 }

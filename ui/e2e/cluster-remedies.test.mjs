@@ -43,6 +43,7 @@ step("a downloaded backup is valid, and ends the alert", async () => {
   await shot("backup-saved");
   await button("Done").click();
   await backupAlert().waitFor({ state: "detached" });
+  await page.getByText(/old, lacks \d+ events? downloaded/).waitFor();
 });
 
 step("the log's time is reset only after a confirmation", async () => {

@@ -1,4 +1,4 @@
-//! Backs up and restores a running controller, following the drill in docs/backup.md without
+//! Backs up and restores a running controller, following docs/reference/restore.md without
 //! systemd. The `packages` stage runs it with `setup`.
 
 use crate::common::{Controller, Shell, binary};
@@ -7,12 +7,21 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-/// Returns the commands under a heading of docs/backup.md, block by block.
+/// Returns the commands under a heading of docs/reference/restore.md, block by block.
 fn drill() -> Vec<Vec<String>> {
-    let text =
-        std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/backup.md")).unwrap();
-    let section =
-        text.split_once("### The drill").unwrap().1.split("\n## ").next().unwrap().to_owned();
+    let text = std::fs::read_to_string(concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/../docs/reference/restore.md"
+    ))
+    .unwrap();
+    let section = text
+        .split_once("## Restore without a recovery key")
+        .unwrap()
+        .1
+        .split("\n## ")
+        .next()
+        .unwrap()
+        .to_owned();
     let blocks = section.split("```").skip(1).step_by(2);
     let lines = |block: &str| {
         block.lines().filter_map(|l| l.strip_prefix("$ ")).filter_map(without_systemd).collect()

@@ -4,6 +4,7 @@
 mod api_key;
 mod at;
 mod backup;
+mod backup_dir;
 mod bad_input;
 mod cluster;
 mod common;

@@ -6,6 +6,8 @@
 //! header {epoch, to, note, base?} ─► state … ─► entry │ members │ entry … each with the root of all before it ─► end {entries, events}
 //! ```
 //! File: `CVLANBAK` │ u8 format │ records ([`super::records`]).
+//!
+//! An *increment* has the same format, but starts at a later entry. It is verified against the tree of the files before it.
 
 use super::entry::{EntryError, entry_decode};
 use super::export::{check_majority, origin};
@@ -54,6 +56,8 @@ pub struct BackupReport {
     pub events: u64,
     /// Merkle root of the events.
     pub root: Hash,
+    /// The tree that an increment continues.
+    pub tree: CompactRange,
     /// The known voters that signed the root; `None` if no keys were given.
     pub signers: Option<Vec<String>>,
 }
@@ -78,12 +82,20 @@ pub struct Checker {
     records: u64,
     entries: u64,
     ended: bool,
+    /// Remaining events at the start of an increment that earlier files already have.
+    overlap: u64,
 }
 
 impl Checker {
     /// Takes the voters' keys. If there are none, signatures are not verified.
     pub fn new(voter_keys: Vec<Verifier>) -> Self {
         Self { voter_keys, ..Self::default() }
+    }
+
+    /// Verifies an increment that starts at event `from`, and skips the events that `tree` already has.
+    pub fn continuing(tree: CompactRange, from: u64) -> Self {
+        let overlap = (tree.size() + 1).saturating_sub(from);
+        Self { tree, overlap, ..Self::default() }
     }
 
     /// Returns the number of events processed, and the total.
@@ -132,6 +144,10 @@ impl Checker {
                 if header.epoch.parse::<Epoch>().is_err() || !(1..=last).contains(&header.to_seq) {
                     return Err(self.fault("the header is invalid"));
                 }
+                let earlier = self.tree.size();
+                if earlier > 0 && (header.base.is_some() || header.to_seq <= earlier) {
+                    return Err(self.fault("the file does not continue the files before it"));
+                }
                 if let Some(base) = &header.base {
                     self.tree = base_tree(base)
                         .filter(|tree| tree.size() <= header.to_seq)
@@ -159,6 +175,9 @@ impl Checker {
             (Some(_), Some(_)) if self.state > 0 => {
                 Err(self.fault("the base snapshot is incomplete"))
             }
+            (Some(Kind::Entry(entry)), Some(_)) if self.overlap > 0 => {
+                self.skip(&entry).map(|()| None)
+            }
             (Some(Kind::Entry(entry)), Some(header)) => {
                 let to = header.to_seq;
                 self.entry(entry, to).map(|entry| Some(Part::Entry(entry)))
@@ -176,6 +195,16 @@ impl Checker {
                 Ok(None)
             }
         }
+    }
+
+    fn skip(&mut self, given: &BackupEntry) -> Result<(), BackupFault> {
+        if given.members.is_none() {
+            let entry =
+                entry_decode(&given.frame).map_err(|error| self.fault(error.to_string()))?;
+            self.overlap = self.overlap.saturating_sub(entry.events.len() as u64);
+            self.entries += 1;
+        }
+        Ok(())
     }
 
     fn entry(&mut self, given: BackupEntry, to: u64) -> Result<BackupEntry, BackupFault> {
@@ -234,7 +263,7 @@ impl Checker {
         };
         let (entries, events) = (self.entries, self.tree.size());
         let from = Seq(header.base.as_ref().map_or(0, |base| base.seq) + 1);
-        Ok(BackupReport { header, epoch, from, entries, events, root, signers })
+        Ok(BackupReport { header, epoch, from, entries, events, root, tree: self.tree, signers })
     }
 }
 

@@ -7,7 +7,9 @@ chapter_getting_started() {
   local db_address change
   open_guide getting-started.md
   run_through ' setup '
+  ! grep -q AGE-SECRET "${output:?}" || fail "an unattended setup printed the recovery key"
   install_agents web db
+  on ctl 'mv /var/lib/cvlan-recovery.key /shared/recovery.key' || fail "there is no recovery key"
 
   run_through ' node create phone'
   import_file phone "${output:?}"
@@ -25,4 +27,5 @@ chapter_getting_started() {
   run_through ' revert '
   await reaches phone db
   run_rest
+  await type_command ctl 'sudo cvlan-api restore --check --from /var/lib/cvlan-backups --recovery-key recovery.key | grep "1 gateway key"'
 }

@@ -1,7 +1,8 @@
-//! Reads the environment files of systemd units, such as `/etc/cvlan/api.env`.
+//! Reads and edits the environment files of systemd units, such as `/etc/cvlan/api.env`.
 
 use anyhow::Context;
-use std::io::ErrorKind;
+use std::io::{ErrorKind, Write};
+use std::os::unix::fs::MetadataExt;
 
 /// Variables and their values, in the order of the file.
 #[derive(Default)]
@@ -30,6 +31,30 @@ impl EnvFile {
         let (_, value) = self.0.iter().rev().find(|(name, _)| name == variable)?;
         Some(value.as_str()).filter(|value| !value.is_empty())
     }
+}
+
+/// Replaces or removes a variable atomically, and keeps the other lines. The value must need no quotes.
+pub fn set_variable(path: &str, variable: &str, value: Option<&str>) -> anyhow::Result<()> {
+    let edit = || -> std::io::Result<()> {
+        let path = std::fs::canonicalize(path)?;
+        let mut draft = tempfile::NamedTempFile::new_in(path.parent().unwrap_or(&path))?;
+        for line in std::fs::read(&path)?.split_inclusive(|byte| *byte == b'\n') {
+            if EnvFile::parse(&String::from_utf8_lossy(line)).get(variable).is_none() {
+                draft.write_all(line.strip_suffix(b"\n").unwrap_or(line))?;
+                writeln!(draft)?;
+            }
+        }
+        if let Some(value) = value {
+            writeln!(draft, "{variable}={value}")?;
+        }
+        let former = path.metadata()?;
+        std::os::unix::fs::chown(&draft, Some(former.uid()), Some(former.gid()))?;
+        draft.as_file().set_permissions(former.permissions())?;
+        draft.as_file().sync_all()?;
+        draft.persist(&path)?;
+        Ok(())
+    };
+    edit().with_context(|| path.to_owned())
 }
 
 fn unquote(value: &str) -> &str {

@@ -29,6 +29,8 @@ mod log_filter;
 mod lost_revocations;
 mod offline;
 mod ready;
+mod recovery_key;
+mod restore;
 mod service_user;
 mod setup;
 mod test_webhooks;
@@ -98,7 +100,7 @@ An additional controller, as root:
   CVLAN_JOIN_TOKEN=cvm_… cvlan-api setup m2.example.net
 
 Setup writes the settings to /etc/cvlan/api.env, starts the service, and logs cvlanctl in. New settings \
-turn on a daily backup to /var/lib/cvlan-backups. Machines \
+turn on a continuous backup to /var/lib/cvlan-backups, and get a recovery key. Machines \
 need to reach port 8444 (TCP and UDP), users port 8443. You can run it again: it keeps existing \
 settings, and adds only what is missing. After a restore it starts the controller, and prints the login command.")]
     Setup(setup::Setup),
@@ -133,32 +135,24 @@ settings, and adds only what is missing. After a restore it starts the controlle
         #[command(subcommand)]
         what: ViewsSub,
     },
-    /// Restore a backup into an empty --data-dir, as a single-member cluster with a new epoch
+    /// Restore a backup, as a single-member cluster with a new epoch
     #[command(after_help = "\
-A backup contains no keys. --keys must be a copy of keys/ from a member that was a voter when the \
-backup was made. Without it, the secrets in the log cannot be decrypted and no certificates can \
-be issued.
+On a new host, restore and start the controller and its gateway:
+  sudo cvlan-api restore --from cvlan-backups --recovery-key recovery.key
+With --data-dir, it restores only the controller's data, and starts nothing.
+
+A single backup file contains no keys. It needs a copy of a voter's keys/:
   cvlan-api restore --from cvlan.cvbackup --keys safe/keys \\
     --data-dir /var/lib/cvlan-api
-  cvlan-api --data-dir /var/lib/cvlan-api …        with that member's settings
-Machines and users reach it at the same addresses as before. See docs/backup.md for the full \
-procedure.")]
-    Restore {
-        /// The backup file
-        #[arg(long, value_name = "FILE")]
-        from: PathBuf,
-        /// A copy of a voter's keys/ directory
-        #[arg(long, value_name = "DIR")]
-        keys: PathBuf,
-        /// File with the voters' public keys, from `cvlanctl log keys -o name`. The backup must be signed by a
-        /// majority of them
-        #[arg(long, value_name = "FILE")]
-        voters: Option<PathBuf>,
-        /// List the revocations made after the backup, such as disabled nodes, so that you can repeat them. FILE is
-        /// a newer `cvlanctl log export`, a file sink, or the output of `cvlan-api log events`
-        #[arg(long, value_name = "FILE")]
-        newer: Option<PathBuf>,
-    },
+Machines and users reach the controller at the same addresses as before. See docs/backup.md for \
+the full procedure.")]
+    Restore(restore::Restore),
+    /// Add every new event and the encrypted keys to the backup directory, so that one recovery key
+    /// restores this host. Restarts the service
+    RecoveryKey(setup::recovery::RecoveryKey),
+    /// Encrypt the host's settings and gateway for the backup. cvlan-backup-host.timer runs this
+    #[command(hide = true)]
+    BackupHost,
     /// Check whether the controller with these settings is ready: exit status 0, or 1 with the
     /// reason. For container health checks
     Ready,
@@ -245,15 +239,18 @@ fn main() -> ExitCode {
         .with(log_filter::parse(std::env::var("RUST_LOG").ok().as_deref()))
         .init();
     let print_error = |error: anyhow::Error| eprintln!("cvlan-api: {}", with_causes(&*error));
-    if let Some(Sub::Setup(setup)) = &cli.command {
-        let given = setup::settings::given(&Cli::command(), &matches);
-        return given.and_then(|given| setup.run(given)).unwrap_or_else(|error| {
-            print_error(error);
-            ExitCode::FAILURE
-        });
-    }
-    if let Some(Sub::ServiceUser { force }) = &cli.command {
-        return service_user::run(*force).unwrap_or_else(|error| {
+    let host_result = match &cli.command {
+        Some(Sub::Setup(setup)) => {
+            let given = setup::settings::given(&Cli::command(), &matches);
+            Some(given.and_then(|given| setup.run(given)))
+        }
+        Some(Sub::ServiceUser { force }) => Some(service_user::run(*force)),
+        Some(Sub::RecoveryKey(command)) => Some(command.run().map(|()| ExitCode::SUCCESS)),
+        Some(Sub::BackupHost) => Some(setup::host_bundle::save().map(|()| ExitCode::SUCCESS)),
+        _ => None,
+    };
+    if let Some(result) = host_result {
+        return result.unwrap_or_else(|error| {
             print_error(error);
             ExitCode::FAILURE
         });
@@ -336,17 +333,18 @@ fn run(cli: Cli, options: Options) -> anyhow::Result<ExitCode> {
         .enable_all()
         .build()
         .context("starting threads")?;
+    let names_data_dir = cli.settings.data_dir.is_some() || cli.config.is_some();
     let code = runtime.block_on(async {
         match cli.command {
             // Already handled in `main`, because they need none of the settings.
-            Some(Sub::Setup(_) | Sub::ServiceUser { .. }) => Ok(ExitCode::SUCCESS),
+            Some(
+                Sub::Setup(_) | Sub::ServiceUser { .. } | Sub::RecoveryKey(_) | Sub::BackupHost,
+            ) => Ok(ExitCode::SUCCESS),
             None => controller(options).await.map_err(with_hint),
             Some(Sub::Config { what: ConfigSub::Check }) => check_config(&options),
             Some(Sub::Ready) => ready::check(options.metrics_listen).await,
             Some(Sub::TestWebhooks) => test_webhooks::run(&options.sinks).await,
-            Some(Sub::Restore { from, keys, voters, newer }) => {
-                offline::restore(&options, &from, &keys, voters.as_deref(), newer.as_deref()).await
-            }
+            Some(Sub::Restore(restore)) => restore.run(&options, names_data_dir).await,
             Some(Sub::Rebuild { yes, from }) => offline::rebuild(&options, &from, yes).await,
             Some(Sub::Log { what: LogSub::Verify { .. } }) => {
                 offline::log_verify(&options, trusted).await

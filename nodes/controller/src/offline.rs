@@ -1,8 +1,6 @@
 //! Offline commands on a stopped controller's data directory. They take the same lock as the
 //! controller.
 
-use crate::data_owner::{DataOwner, reject_symlinks};
-use crate::lost_revocations;
 use anyhow::{Context, bail};
 use bytes::Bytes;
 use cvlan_controller::process::start::{self, Options};
@@ -17,12 +15,12 @@ use cvlan_core::rules::timestamp;
 use cvlan_core::user::UserCommand;
 use cvlan_core::{Command, CommandEnvelope, Meta, Rules};
 use cvlan_proto::v1::{LogSink, LogStats};
-use cvlan_raft::{Disk, LogStore, OpenError, VerifyError, VerifyReport, read_dir};
+use cvlan_raft::{Disk, LogStore, VerifyError, VerifyReport, read_dir};
 use cvlan_runtime::base::clock::now_ms;
 use cvlan_runtime::cluster::bootstrap::remove_if_password_changed;
 use cvlan_runtime::cluster::log_files;
 use cvlan_runtime::cluster::rebuild;
-use cvlan_runtime::cluster::restore::{self, RestoreError};
+use cvlan_runtime::cluster::restore;
 use cvlan_runtime::cluster::runtime::MemberRuntime;
 use cvlan_runtime::cluster::runtime_error::RuntimeError;
 use cvlan_runtime::security::auth::password;
@@ -229,7 +227,7 @@ fn newest_signed(
 }
 
 /// Reads the voters' keys. Returns none if there is no file.
-fn verifiers(path: Option<&Path>) -> anyhow::Result<Vec<Verifier>> {
+pub fn verifiers(path: Option<&Path>) -> anyhow::Result<Vec<Verifier>> {
     let Some(path) = path else { return Ok(Vec::new()) };
     let text = std::fs::read_to_string(path).with_context(|| path.display().to_string())?;
     Verifier::parse_all(&text).with_context(|| path.display().to_string())
@@ -315,70 +313,6 @@ pub async fn rebuild(options: &Options, from: &[String], yes: bool) -> anyhow::R
     };
     let result = rebuild::rebuild(request, |step| println!("{step}")).await;
     result.map_err(|e| super::with_hint(e.into()))?;
-    Ok(ExitCode::SUCCESS)
-}
-
-pub async fn restore(
-    options: &Options,
-    from: &Path,
-    keys: &Path,
-    voters: Option<&Path>,
-    newer: Option<&Path>,
-) -> anyhow::Result<ExitCode> {
-    newer.map(lost_revocations::check_readable).transpose()?;
-    let voter_keys = verifiers(voters)?;
-    let data = &options.data_dir;
-    // The backup and the keys may be readable only by root, so this command keeps its privileges.
-    let owner = DataOwner::of(data);
-    if owner.is_some() {
-        reject_symlinks(data)?;
-    }
-    let restored = restore::restore_backup(from, keys, data, options.log_store, voter_keys)
-        .await
-        .map_err(|e| match e {
-        RestoreError::Log(e @ OpenError::Locked { .. }) => super::with_hint(e.into()),
-        e => e.into(),
-    })?;
-    if let Some(owner) = owner {
-        owner.chown_contents(data)?;
-    }
-    let (backup, member) = (&restored.backup, restored.member);
-    let signed = match &backup.signers {
-        Some(names) => names.join(", "),
-        None => "not checked: pass --voters FILE".to_owned(),
-    };
-    let events = backup.events + 1 - backup.from.0;
-    println!(
-        "backup      {events} events in {} entries, of epoch {}",
-        backup.entries, backup.epoch
-    );
-    if backup.from > Seq(1) {
-        println!("history     starts at event {}; earlier events are in the snapshot", backup.from);
-    }
-    println!("signed by   {signed}");
-    println!("restored    member {member} as the only member, in epoch {}", restored.epoch);
-    println!(
-        "WARNING     revocations after event {} are lost: nodes, users and keys that were revoked since have access again",
-        backup.events
-    );
-    match newer {
-        Some(path) => lost_revocations::list(path, restored.state.clone(), backup.events)?
-            .iter()
-            .for_each(|line| println!("{line}")),
-        None => println!(
-            "            repeat them after the start; `restore --newer FILE` lists them from a newer export or log"
-        ),
-    }
-    println!("flows       a backup has no flow logs and no login records, so both start empty");
-    println!(
-        "            rules without new traffic have the usage `unknown`, and `policy suggest` keeps them"
-    );
-    println!("            to use only the new records, pass --since with a time after the start");
-    println!(
-        "now         start cvlan-api --data-dir {} with that member's settings, then run \
-         `cvlanctl cluster add`",
-        data.display()
-    );
     Ok(ExitCode::SUCCESS)
 }
 

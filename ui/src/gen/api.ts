@@ -191,6 +191,7 @@ import type { SshReport } from "./cvlan/v1/sync";
 import type { SshState } from "./cvlan/v1/sync";
 import type { Fault } from "./cvlan/v1/sync";
 import type { ClusterStatus } from "./cvlan/v1/system";
+import type { BackupStatus } from "./cvlan/v1/system";
 import type { PostgresView } from "./cvlan/v1/system";
 import type { LogVerification } from "./cvlan/v1/system";
 import type { LogStats } from "./cvlan/v1/system";
@@ -273,6 +274,7 @@ export const API_KEY_CREATE_RESPONSE: ApiKeyCreateResponse = { secret: "", shown
 export const API_KEY_LIST: ApiKeyList = { items: [], nextCursor: "" };
 export const APP_IDENTITY: AppIdentity = { machineKey: "" as never, number: "0", tokenId: "", loggedOut: false };
 export const BACKUP_DNS: BackupDns = { vrouter: "", address: "", endpoint: "", wgPublicKey: "" };
+export const BACKUP_STATUS: BackupStatus = { state: "", memberId: "0", directory: "", seq: "0", missingEvents: "0", problem: "" };
 export const CA_STATUS: CaStatus = { fingerprint: "", formerFingerprint: "", waitingCount: 0, waiting: [] };
 export const CA_WAITING: CaWaiting = { kind: "", id: "", name: "", tenant: "", version: "", online: false };
 export const CHAIN: Chain = { asked: "", passes: false, summary: "", links: [] };

@@ -2,14 +2,15 @@
 
 use crate::Global;
 use crate::api::client::Client;
-use crate::clock::duration;
+use crate::clock::{duration, now_s};
 use crate::commands::pending_change::status_fields;
 use crate::commands::{access_warning, cvlan};
 use crate::failure::Failure;
 use crate::output::print::{Format, document, lines, print_details};
 use cvlan_core::name::plural;
+use cvlan_core::rules::timestamp_ms;
 use cvlan_operations::{AccountGet, ClusterGet, PolicyGet, TenantGet};
-use cvlan_proto::v1::{ClusterStatus, PostgresView, User};
+use cvlan_proto::v1::{BackupStatus, ClusterStatus, PostgresView, User};
 
 /// Shows the cluster to a global user, and the tenant to a tenant's user.
 pub async fn run(global: &Global) -> Result<(), Failure> {
@@ -53,10 +54,30 @@ fn cluster_fields(cluster: &ClusterStatus) -> Vec<(&'static str, String)> {
         ("machines", cluster.node_urls.join(", ")),
         ("ca", cluster.ca_fingerprint.clone()),
     ];
-    let warnings = cluster.warnings.iter().chain(&cluster.backup_warning);
+    fields.extend(cluster.backup.as_ref().map(|backup| ("backup", backup_line(backup))));
+    let problem = cluster.backup.iter().map(|backup| &backup.problem).filter(|it| !it.is_empty());
+    let warnings = cluster.warnings.iter().chain(problem).chain(&cluster.backup_warning);
     fields.extend(warnings.map(|warning| ("WARNING", warning.clone())));
     fields.extend(cluster.postgres.as_ref().map(|view| ("postgres", postgres(view, head))));
     fields
+}
+
+fn backup_line(backup: &BackupStatus) -> String {
+    let place = format!("{} on member {}", backup.directory, backup.member_id);
+    let Some(time) = &backup.time else {
+        return match backup.directory.is_empty() {
+            true => "none known".to_owned(),
+            false => format!("none in {place}"),
+        };
+    };
+    let age = duration(now_s().saturating_sub(timestamp_ms(time) / 1000));
+    let missing = plural(backup.missing_events as usize, "event");
+    let kind = match backup.state.as_str() {
+        "downloaded" => "downloaded".to_owned(),
+        "scheduled" => format!("without keys, in {place}"),
+        state => format!("{state}, in {place}"),
+    };
+    format!("{age} old, lacks {missing}; {kind}")
 }
 
 fn lag(checkpoint: &str, head: u64) -> String {

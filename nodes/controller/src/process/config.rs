@@ -8,7 +8,8 @@
 
 pub use crate::process::config_error::ConfigError;
 use crate::process::external_ca::{parse_acme, parse_dns_listen, parse_step_ca};
-use cvlan_admin::service::delivery::backup::Schedule;
+use cvlan_admin::service::delivery::backup_dir::follower::{FOLLOW_INTERVAL, Recovery};
+use cvlan_admin::service::delivery::backup_dir::schedule::Schedule;
 use cvlan_core::name::{name_check, path_mistake};
 use cvlan_projections::PostgresUrl;
 use cvlan_raft::LogStore;
@@ -149,6 +150,14 @@ settings! {
     backup_every: NonZeroU64, "CVLAN_BACKUP_EVERY", "SECONDS" [value_parser = trimmed::<NonZeroU64>];
     /// Number of backups to keep in --backup-dir [default: 7]
     backup_keep: NonZeroU64, "CVLAN_BACKUP_KEEP", "N" [value_parser = trimmed::<NonZeroU64>];
+    /// Public half of the recovery key. With it, --backup-dir also gets every new event, and the
+    /// encrypted keys and settings; `setup` and `recovery-key` set it
+    backup_recipient: String, "CVLAN_BACKUP_RECIPIENT", "age1…" [hide_env_values = true];
+    /// With --backup-recipient, seconds between two additions of events, at most 20 [default: 20]
+    backup_events_every: NonZeroU64, "CVLAN_BACKUP_EVENTS_EVERY", "SECONDS" [value_parser = trimmed::<NonZeroU64>];
+    /// With --backup-recipient, also back up this encrypted copy of the host's settings and gateway;
+    /// the systemd unit sets it
+    backup_host_bundle: PathBuf, "CVLAN_BACKUP_HOST_BUNDLE", "FILE";
     /// Delete events older than this many days; the current settings are not affected. 0 keeps
     /// all history [default: 90]
     history_days: u32, "CVLAN_HISTORY_DAYS", "DAYS" [value_parser = trimmed::<u32>];
@@ -311,6 +320,8 @@ pub struct Options {
     pub views: Option<PostgresUrl>,
     /// The schedule of automatic backups.
     pub backup: Option<Schedule>,
+    /// Has no effect without `backup`.
+    pub recovery: Option<Recovery>,
     /// The directory to which history is exported before it is pruned.
     pub history_export: Option<PathBuf>,
     pub log_limits: cvlan_raft::Limits,
@@ -402,6 +413,8 @@ impl Settings {
                 chosen => chosen,
             },
             backup_dir_default: None,
+            backup_recipient: text(self.backup_recipient),
+            backup_host_bundle: path("--backup-host-bundle", self.backup_host_bundle, file)?,
             history_export: path("--history-export", self.history_export, dir)?,
             join_token_file: path("--join-token-file", self.join_token_file, file)?,
             sink_ca: path("--sink-ca", self.sink_ca, file)?,
@@ -443,6 +456,7 @@ impl Settings {
     pub fn options(self) -> Result<Options, ConfigError> {
         let set = self.effective()?;
         let effective = set.clone();
+        let recovery = parse_recovery(&set)?;
         let (acme, step_ca) = (parse_acme(&set)?, parse_step_ca(&set)?);
         if let Some(location) = &set.location {
             name_check("--location", location)
@@ -511,6 +525,7 @@ impl Settings {
             sink_certificate: pair(SINK_FILES, set.sink_cert, set.sink_key)?,
             views,
             backup,
+            recovery,
             history_export: set.history_export,
             observations: StoreLimits {
                 flows_ms: set.flow_days.map_or(30, u64::from).saturating_mul(DAY_MS),
@@ -660,6 +675,30 @@ fn path(
         Some(fault) => Err(ConfigError::Path { flag, path: given, fault }),
         None => Ok(Some(trimmed_path)),
     }
+}
+
+fn parse_recovery(set: &Settings) -> Result<Option<Recovery>, ConfigError> {
+    let Some(recipient) = &set.backup_recipient else { return Ok(None) };
+    let interval =
+        set.backup_events_every.map_or(FOLLOW_INTERVAL, |it| Duration::from_secs(it.get()));
+    if interval > FOLLOW_INTERVAL {
+        return Err(ConfigError::BackupEventsInterval(FOLLOW_INTERVAL.as_secs()));
+    }
+    // A restored controller joins no cluster, and may run in another directory and without systemd.
+    let restorable = Settings {
+        data_dir: None,
+        backup_host_bundle: None,
+        join: None,
+        join_token: None,
+        join_token_file: None,
+        ..set.clone()
+    };
+    Ok(Some(Recovery {
+        recipient: recipient.parse().map_err(|_| ConfigError::BackupRecipient)?,
+        settings: restorable.yaml(),
+        host_bundle: set.backup_host_bundle.clone(),
+        interval,
+    }))
 }
 
 fn parse_force(given: Option<&str>) -> Result<Option<Force>, ConfigError> {

@@ -51,6 +51,14 @@ pub enum ConfigError {
     /// A backup interval or count is set without a backup directory.
     #[error("--backup-every and --backup-keep require --backup-dir")]
     NoBackupDir,
+    /// The message omits the value, which may be the private key.
+    #[error(
+        "--backup-recipient must be the public half of a recovery key, which starts with age1 \
+         (hint: `cvlan-api recovery-key` creates one)"
+    )]
+    BackupRecipient,
+    #[error("--backup-events-every must be at most {0} seconds")]
+    BackupEventsInterval(u64),
     /// The value of `--sink` is invalid.
     #[error(transparent)]
     Sink(#[from] SinkError),

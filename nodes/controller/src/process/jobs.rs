@@ -1,7 +1,7 @@
 //! The controller's background jobs.
 
 use crate::process::config::Options;
-use cvlan_admin::service::delivery::{archive, backup};
+use cvlan_admin::service::delivery::{archive, backup_dir};
 use cvlan_admin::service::resources::user_details;
 use cvlan_runtime::base::agent_runtime;
 use cvlan_runtime::base::task::spawn;
@@ -66,7 +66,11 @@ pub fn start(app: &Arc<App>, options: &Options, certs: Certificates) -> Vec<Join
         jobs.push(spawn(archive::run_archiver(app.clone(), dir, every)));
     }
     if let Some(schedule) = options.backup.clone() {
-        jobs.push(spawn(backup::run_schedule(app.clone(), schedule)));
+        jobs.push(spawn(backup_dir::schedule::run(
+            app.clone(),
+            schedule,
+            options.recovery.clone(),
+        )));
     }
     if let Some((files, public)) = options.certificate.clone().zip(public) {
         jobs.push(spawn(files.run_reload(public)));

@@ -417,6 +417,8 @@ async fn application(
             backup_current_ms: now_ms().into(),
             backup_deadline_ms: 0.into(),
             backup_fails: false.into(),
+            backup_status: Default::default(),
+            backup_complete_ms: 0.into(),
             history_export_fails: false.into(),
         },
         site: Site {

@@ -5,37 +5,36 @@
 
 mod cvlanctl;
 mod gateway;
+pub mod host_bundle;
 mod network;
 mod program;
 mod prompt;
 mod range;
+pub mod recovery;
 mod saved_gateway;
+mod service;
 pub mod settings;
 mod tailnet;
 mod vrouter;
 
 use crate::env_file::EnvFile;
-use crate::service_user::{self, SETTINGS};
+use crate::service_user::SETTINGS;
 use anyhow::{Context, bail, ensure};
 use clap::Args;
 use cvlan_runtime::cluster::bootstrap::BootstrapFile;
-use cvlan_runtime::security::ca::Ca;
 use cvlan_runtime::security::key_files::{BOOTSTRAP, Keys};
 use cvlanctl::{cvlanctl, is_logged_in, run_for_root};
 use gateway::GatewayOptions;
 use network::NetworkOptions;
-use program::{run, systemctl};
+use program::{UNIT, run, systemctl};
 use prompt::report;
-use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject;
+use service::{ca_pin, start_service};
 use settings::ServiceSettings;
 use std::fs;
 use std::net::{IpAddr, ToSocketAddrs};
-use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 use std::process::ExitCode;
 
-const UNIT: &str = "cvlan-api";
 /// Exists while the data directory has only the empty cluster of a failed `setup`.
 const UNFINISHED: &str = "/run/cvlan-api-setup-unfinished";
 
@@ -55,7 +54,7 @@ impl Setup {
     /// Runs the setup with the additional settings in `given`.
     pub fn run(&self, given: Vec<(String, String)>) -> anyhow::Result<ExitCode> {
         self.check_host()?;
-        let settings = ServiceSettings::new(&self.host, given, EnvFile::read(SETTINGS)?)?;
+        let mut settings = ServiceSettings::new(&self.host, given, EnvFile::read(SETTINGS)?)?;
         self.network.check(settings.joins())?;
         self.gateway.check(settings.joins())?;
 
@@ -64,6 +63,9 @@ impl Setup {
         let has_cluster = keys.identity()?.is_some() && !Path::new(UNFINISHED).exists();
         let was_running = systemctl(&["is-active", "--quiet", UNIT]).is_ok();
         if settings.is_new {
+            if settings.recipient().is_none() {
+                settings.set_recipient(recovery::create_key(self.gateway.will_ask())?);
+            }
             settings.write(Path::new(SETTINGS))?;
         }
         report!("{SETTINGS} {}", if settings.is_new { "was written" } else { "already exists" });
@@ -79,16 +81,7 @@ impl Setup {
         let urls = settings.api_urls(&self.host);
         let url = urls.first().context("the controller has no URL")?;
         report!("the controller is running at {url}");
-        if let Some(dir) = settings.backup_dir() {
-            let exception = match settings.is_backup_dir_default() {
-                true => ", unless you set CVLAN_BACKUP_DIR",
-                false => "",
-            };
-            report!(
-                "it writes backups to {dir}{exception}; copy them to another host regularly, with the keys in {}",
-                keys_dir.display()
-            );
-        }
+        recovery::report_backup(&settings);
         if settings.joins() {
             let _ = fs::remove_file(UNFINISHED);
             report!(
@@ -97,8 +90,7 @@ impl Setup {
             );
             return Ok(ExitCode::SUCCESS);
         }
-        let pem = keys.ca_pem()?.context("the controller has no CA yet")?;
-        let pin = Ca::read(&CertificateDer::from_pem_slice(pem.as_bytes())?)?.fingerprint();
+        let pin = ca_pin(&keys)?;
         // The file is missing after a restore, and after a change of the first password.
         let first = keys.json_read::<BootstrapFile>(BOOTSTRAP)?;
         let has_first_password = match first.map(|first| self.log_in(url, &pin, &first)) {
@@ -136,6 +128,8 @@ impl Setup {
             return Ok(ExitCode::SUCCESS);
         };
         let gateway = self.gateway.run(&self.host, &network);
+        // The backup gets a new gateway's key at once. `cvlanctl status` reports a failure.
+        let _ = systemctl(&["start", "cvlan-backup-host"]);
         if has_first_password {
             let select = ["context", "tenant", &network.tenant];
             run(cvlanctl().args(select))?;
@@ -146,7 +140,11 @@ impl Setup {
                 keys_dir.join(BOOTSTRAP).display()
             );
         }
-        network.print_install_command().and(gateway).map(|()| ExitCode::SUCCESS)
+        let printed = network.print_install_command();
+        if let (Err(error), Err(_)) = (&printed, &gateway) {
+            report!("{error:#}");
+        }
+        gateway.and(printed).map(|()| ExitCode::SUCCESS)
     }
 
     fn check_host(&self) -> anyhow::Result<()> {
@@ -177,25 +175,6 @@ impl Setup {
         run_for_root(&login, Some(&first.password));
         Ok(())
     }
-}
-
-/// Starts the controller, and waits until it is ready.
-fn start_service(settings: &ServiceSettings, is_running: bool) -> anyhow::Result<()> {
-    // Settings that were copied from a lost host may name directories that are missing here.
-    if settings.is_new || !is_running {
-        service_user::choose()?;
-    }
-    // A service that runs as root would create the directory readable by every user.
-    if let Some(dir) = settings.backup_dir().filter(|_| settings.is_new) {
-        let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(dir);
-        created.with_context(|| format!("cannot create the backup directory {dir}"))?;
-    }
-    systemctl(&["daemon-reload"])?;
-    // A running controller must restart to read new settings.
-    let start = if settings.is_new { "restart" } else { "start" };
-    systemctl(&["enable", "--quiet", UNIT])
-        .and_then(|()| systemctl(&[start, UNIT]))
-        .with_context(|| format!("the controller did not start (hint: journalctl -u {UNIT})"))
 }
 
 /// Removes the settings that this run has written, so that the next run can use different ones.

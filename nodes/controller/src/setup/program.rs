@@ -1,8 +1,15 @@
 //! Runs other programs.
 
 use anyhow::{Context, ensure};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+
+/// The controller's systemd unit.
+pub const UNIT: &str = "cvlan-api";
+
+pub fn can_manage_services() -> bool {
+    rustix::process::geteuid().is_root() && Path::new("/run/systemd/system").exists()
+}
 
 /// The path of a program that is installed beside `cvlan-api`.
 pub fn sibling(name: &str) -> PathBuf {

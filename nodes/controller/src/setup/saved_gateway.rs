@@ -1,9 +1,10 @@
-//! Installs a saved copy of a vrouter's state directory.
+//! Saves and installs a copy of a vrouter's state directory.
 //!
 //! Only the identity and the gateways' keys are installed. The copy's network maps may still have
 //! revoked devices, and a gateway would forward for them until it has synced.
 
 use anyhow::{Context, ensure};
+use cvlan_admin::service::delivery::backup_dir::bundle::SecretBundle;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -33,6 +34,16 @@ impl<'a> SavedGateway<'a> {
         Ok(Self { dir, gateways })
     }
 
+    /// Opens what [`save`] has stored. That vrouter may have no gateway yet.
+    pub fn open_unpacked(dir: &'a Path) -> anyhow::Result<Option<Self>> {
+        let gateways = list_gateways(dir)?;
+        Ok(dir.join(IDENTITY).is_file().then_some(Self { dir, gateways }))
+    }
+
+    pub fn key_count(&self) -> usize {
+        self.gateways.len()
+    }
+
     /// Returns true if `state_dir` has a gateway of this copy. Fails if it has only others, whose keys
     /// must not be overwritten.
     pub fn is_installed_in(&self, state_dir: &Path) -> anyhow::Result<bool> {
@@ -44,7 +55,7 @@ impl<'a> SavedGateway<'a> {
         });
         ensure!(
             is_installed || present.is_empty(),
-            "{} has the key of another gateway (hint: omit --gateway-state, or stop vrouterd and \
+            "{} has the key of another gateway (hint: to replace it, stop vrouterd and \
              move that directory's content away)",
             state_dir.display()
         );
@@ -62,6 +73,7 @@ impl<'a> SavedGateway<'a> {
             }
             // The gateways appear at once and last, because they mark the copy as installed.
             let draft = state_dir.join("restoring");
+            fs::create_dir_all(draft.join(GATEWAYS))?;
             for gateway in &self.gateways {
                 fs::create_dir_all(draft.join(gateway))?;
                 replace(&self.dir.join(gateway).join(KEY), &draft.join(gateway).join(KEY))?;
@@ -74,6 +86,21 @@ impl<'a> SavedGateway<'a> {
             format!("cannot copy {} to {}", self.dir.display(), state_dir.display())
         })
     }
+}
+
+/// Reads the files that [`SavedGateway::install`] needs, and names them below `prefix`.
+pub fn save(state_dir: &Path, prefix: &str) -> io::Result<SecretBundle> {
+    let gateways = list_gateways(state_dir).map_err(io::Error::other)?;
+    let keys = gateways.iter().map(|gateway| gateway.join(KEY));
+    let mut bundle = SecretBundle::default();
+    for name in JOURNALS.into_iter().chain([IDENTITY]).map(PathBuf::from).chain(keys) {
+        let path = state_dir.join(&name);
+        // The directory belongs to an unprivileged user, whose links root must not follow.
+        if !path.is_symlink() {
+            bundle.add_file(Path::new(prefix).join(name), &path)?;
+        }
+    }
+    Ok(bundle)
 }
 
 /// The directories of the gateways, relative to the state directory.

@@ -15,9 +15,11 @@ const API_PORT: &str = "8443";
 const API_URL: &str = "CVLAN_ADVERTISE_API";
 const BACKUP_DIR: &str = "CVLAN_BACKUP_DIR";
 /// systemd lets the file override drop-ins, and variables override a YAML file. The default therefore has its own variable.
-const BACKUP_DIR_DEFAULT: &str = "CVLAN_BACKUP_DIR_DEFAULT";
+pub const BACKUP_DIR_DEFAULT: &str = "CVLAN_BACKUP_DIR_DEFAULT";
 /// It is outside the data directory, which a restore needs empty.
-const BACKUPS: &str = "/var/lib/cvlan-backups";
+pub const BACKUPS: &str = "/var/lib/cvlan-backups";
+pub const RECIPIENT: &str = "CVLAN_BACKUP_RECIPIENT";
+pub const JOIN_TOKENS: [&str; 2] = ["CVLAN_JOIN_TOKEN", "CVLAN_JOIN_TOKEN_FILE"];
 /// For each listener: its listen variable, default port, advertise variable and URL scheme.
 const PORTS: [(&str, &str, &str, &str); 3] = [
     (API_LISTEN, API_PORT, API_URL, "https://"),
@@ -92,6 +94,19 @@ impl ServiceSettings {
         Ok(Self { variables, is_new: false })
     }
 
+    pub fn existing(variables: EnvFile) -> Self {
+        Self { variables, is_new: false }
+    }
+
+    /// The public half of the recovery key.
+    pub fn recipient(&self) -> Option<&str> {
+        self.variables.get(RECIPIENT)
+    }
+
+    pub fn set_recipient(&mut self, recipient: String) {
+        self.variables.0.push((RECIPIENT.to_owned(), recipient));
+    }
+
     /// The URLs of the admin listener: the advertised ones, and then the one at `host`.
     pub fn api_urls(&self, host: &str) -> Vec<String> {
         let port = self.variables.get(API_LISTEN).map_or(API_PORT, port_of);
@@ -114,8 +129,7 @@ impl ServiceSettings {
 
     /// Returns true if the controller joins an existing cluster.
     pub fn joins(&self) -> bool {
-        let tokens = ["CVLAN_JOIN_TOKEN", "CVLAN_JOIN_TOKEN_FILE"];
-        tokens.iter().any(|name| self.variables.get(name).is_some())
+        JOIN_TOKENS.iter().any(|name| self.variables.get(name).is_some())
     }
 
     fn text(&self) -> String {

@@ -2,6 +2,9 @@
 //! what is missing.
 
 use crate::common::{Controller, Session, options, send};
+use cvlan_admin::service::delivery::backup_dir::follower::Recovery;
+use cvlan_admin::service::delivery::backup_dir::schedule::Schedule;
+use cvlan_admin::service::delivery::backup_status;
 use cvlan_controller::process::start::{Options, Running, start};
 use cvlan_core::id::Seq;
 use cvlan_core::log::export::{Checker, FORMAT, MAGIC};
@@ -79,12 +82,13 @@ pub async fn write_until_trimmed(admin: &Session<'_>, above: u64) {
 
 /// Restarts the controller so that no trim runs between two reads of the test.
 pub async fn stop_trimming(controller: Controller, export: Option<&Path>) -> Controller {
-    let without_trims = |data: &Path| {
-        let mut options = trimming(data, export);
-        options.log_limits.history_check_ms = 3_600_000;
-        options
-    };
-    controller.restart_with(without_trims).await
+    controller.restart_with(|data| without_trims(data, export)).await
+}
+
+fn without_trims(data: &Path, export: Option<&Path>) -> Options {
+    let mut options = trimming(data, export);
+    options.log_limits.history_check_ms = 3_600_000;
+    options
 }
 
 pub async fn filled(controller: &Controller) -> Session<'_> {
@@ -181,6 +185,57 @@ async fn history_is_not_trimmed_if_the_export_fails() {
     std::fs::remove_file(&blocked).unwrap();
     write_until_trimmed(&admin, 1).await;
     assert!(!files(&blocked).is_empty());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_directory_behind_the_trimmed_log_gets_a_full_backup() {
+    let dir = tempfile::tempdir().unwrap();
+    let api = |line: &str| {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_cvlan-api"));
+        let output = command.args(line.split(' ')).current_dir(dir.path()).output().unwrap();
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        String::from_utf8(output.stdout).unwrap()
+    };
+    let recovery = Recovery {
+        recipient: api("recovery-key key --no-service").trim().parse().unwrap(),
+        settings: "relay: on".to_owned(),
+        host_bundle: None,
+        interval: Duration::from_millis(200),
+    };
+    let with_backup = |data: &Path| Options {
+        backup: Some(Schedule {
+            dir: dir.path().to_owned(),
+            interval: Duration::from_secs(86_400),
+            retain: 2,
+        }),
+        recovery: Some(recovery.clone()),
+        ..without_trims(data, None)
+    };
+    let await_backup = async |controller: &Controller| {
+        until("the backup is complete", async || {
+            let status = backup_status::status(controller.running.app());
+            if status.missing_events == 0 { Ok(status.seq) } else { Err(format!("{status:?}")) }
+        })
+        .await
+    };
+    let controller = Controller::with(with_backup).await;
+    await_backup(&controller).await;
+    let controller = controller.restart_with(|data| trimming(data, None)).await;
+    write_until_trimmed(&filled(&controller).await, 50).await;
+
+    let controller = controller.restart_with(with_backup).await;
+    await_backup(&controller).await;
+    rename(&controller.admin().await).await;
+    let saved = await_backup(&controller).await;
+    let metrics = controller.metrics();
+    for line in ["directory_missing 0", "missing_events ", "lag_seconds "] {
+        assert!(metrics.contains(&format!("\ncvlan_backup_{line}")), "{line}");
+    }
+    controller.running.stop().await;
+    let report = api("restore --from . --recovery-key key --check");
+    let lines: Vec<String> = report.lines().map(str::to_owned).collect();
+    let restored: u64 = cvlan_testkit::announced(&lines, "last event").unwrap().parse().unwrap();
+    assert!(restored >= saved && report.contains("in the snapshot"), "{report}");
 }
 
 fn records(bytes: &[u8]) -> Vec<BackupRecord> {

@@ -4,7 +4,7 @@
 use crate::common::{Controller, PASSWORD, options, random};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use cvlan_admin::service::delivery::backup::Schedule;
+use cvlan_admin::service::delivery::backup_dir::schedule::Schedule;
 use cvlan_controller::process::start::{Options, start};
 use cvlan_core::log::backup::{Checker, FORMAT, MAGIC};
 use cvlan_core::log::records::Splitter;

@@ -1,7 +1,7 @@
 //! Tests the warnings about latent problems that an operator has to fix.
 
 use crate::common::*;
-use cvlan_admin::service::delivery::backup::Schedule;
+use cvlan_admin::service::delivery::backup_dir::schedule::Schedule;
 use cvlan_controller::process::start::Options;
 use cvlan_runtime::security::ca::CertificateFiles;
 use cvlan_testkit::{until, until_true};
@@ -135,6 +135,8 @@ async fn the_age_of_a_backup_survives_a_restart() {
     let is_made = || gauge(&controller, "cvlan_backup_timestamp_seconds").is_some();
     until_true("a backup is made", is_made).await;
     assert_eq!(gauge(&controller, "cvlan_backup_interval_seconds"), Some(24 * HOUR_S));
+    assert_eq!(gauge(&controller, "cvlan_backup_directory_missing"), Some(0));
+    assert_eq!(gauge(&controller, "cvlan_backup_lag_seconds"), None);
     let age_h = |controller: &Controller| {
         gauge(controller, "cvlan_backup_age_seconds").map(|age| age / HOUR_S)
     };

@@ -128,3 +128,47 @@ async fn one_members_backup_ends_the_warning_of_all() {
         until("it learns of the backup", async || warning(at).await.map_or(Ok(()), Err)).await;
     }
 }
+
+/// Waits until each member reports a backup with the last write.
+async fn await_backups(cluster: &Cluster) {
+    let written: u64 = cluster.seen.split_once('.').unwrap().1.parse().unwrap();
+    for at in 0..cluster.members.len() {
+        until("the backup has the last write", async || {
+            let backup = cluster.get(at, "/cluster").await.expect(200).body["backup"].take();
+            let saved = backup["seq"].as_str().and_then(|seq| seq.parse().ok());
+            let is_saved = backup["state"] == "continuous" && saved >= Some(written);
+            if is_saved { Ok(()) } else { Err(backup.to_string()) }
+        })
+        .await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn members_complete_each_other_in_a_shared_directory() {
+    let dir = tempfile::tempdir().unwrap();
+    let api = |line: &str| {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_cvlan-api"));
+        let output = command.args(line.split(' ')).current_dir(dir.path()).output().unwrap();
+        String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
+    };
+    let recipient = api("recovery-key key --no-service");
+    let shared = dir.path().to_str().unwrap();
+    let flags =
+        ["--backup-dir", shared, "--backup-recipient", &recipient, "--backup-events-every=1"];
+    let mut cluster = Cluster::three_with(&flags).await;
+    cluster.post(0, "/tenants", json!({"slug": "early"})).await.expect(201);
+    await_backups(&cluster).await;
+
+    // The founder stops its backups, and shows those of the others.
+    cluster.members[0].restart(&[]).await;
+    cluster.post(1, "/tenants", json!({"slug": "later"})).await.expect(201);
+    await_backups(&cluster).await;
+    cluster.members.iter_mut().for_each(Member::kill);
+
+    let founder = format!("{}-m1", &cluster.seen[..8]);
+    let refusal = api("restore --from . --recovery-key key --check");
+    assert!(refusal.contains("several controllers") && refusal.contains(&founder), "{refusal}");
+    let restored = api(&format!("restore --from {founder} --recovery-key key --data-dir data"));
+    assert!(restored.contains("member 1 as the only member"), "{restored}");
+    assert!(api("log events --data-dir data").contains("later"));
+}

@@ -32,7 +32,7 @@ export interface Alert {
 export type Remedy = "backup" | "logTime";
 
 type Status = Pick<ClusterStatus, "members" | "memberId" | "role" | "divergedSeq"> &
-  Partial<Pick<ClusterStatus, "warnings" | "backupWarning" | "logAheadSeconds">>;
+  Partial<Pick<ClusterStatus, "warnings" | "backup" | "backupWarning" | "logAheadSeconds">>;
 
 const TONES: readonly AlertTone[] = ["bad", "warn", "note"];
 
@@ -43,6 +43,10 @@ export function alertsOf(status: Status, now: number): Alert[] {
   };
   const alerts = [...servingMemberAlerts(status), ...votes(status, now), ...clocks(members, own, about)];
   for (const member of members) alerts.push(...presence(member, own, now, about));
+  if (status.backup?.problem) {
+    const text = `At present ${status.backup.problem}.`;
+    alerts.push({ key: "backup-problem", tone: "warn", title: "The backup is incomplete", text });
+  }
   if (status.backupWarning) {
     const text = `At present ${status.backupWarning}.`;
     alerts.push({ key: "backup", tone: "note", title: "Back up this cluster", text, remedy: "backup" });

@@ -117,7 +117,7 @@ function Members({ cluster, stale, mayWrite }: MembersProps) {
       <Alerts alerts={alerts} addresses={otherAddresses(cluster)} mayWrite={mayWrite} />
       <HighAvailabilityGuide cluster={cluster} mayWrite={mayWrite} onAdd={add} />
       <Addresses cluster={cluster} now={now} />
-      <LogFacts cluster={cluster} mayWrite={mayWrite} />
+      <LogFacts cluster={cluster} now={now} mayWrite={mayWrite} />
     </PageBody>
   );
 }

@@ -1,13 +1,35 @@
-/** Downloads a backup of the cluster. */
+/** Shows the cluster's backup, and downloads one. */
 import { useState } from "react";
+import type { BackupStatus } from "../../gen/cvlan/v1/system";
 import { Dialog, DialogDone, FormDialog } from "../../kit/dialog";
 import { dialogOpen } from "../../kit/open";
-import { bytes } from "../../lib/format";
+import { Fact } from "../../kit/panel";
+import { age, bytes, plural } from "../../lib/format";
 import { blobSave } from "../../lib/save";
 import { useClusterRefresh } from "./api";
 import { type Backup, backupRead } from "./backup-file";
 
 export const backupOpen = () => dialogOpen((close) => <BackupDialog onClose={close} />);
+
+const STATES: Readonly<Record<string, string>> = {
+  none: "",
+  scheduled: "without keys",
+  directory_missing: "the directory is gone",
+};
+
+export function BackupFact({ backup, now }: { backup: BackupStatus; now: number }) {
+  const place = backup.directory && `${backup.directory} on member ${backup.memberId}`;
+  const details = [STATES[backup.state] ?? backup.state, place].filter(Boolean);
+  const missing = plural(Number(backup.missingEvents), "event");
+  return (
+    <Fact term="Backup">
+      <span className="wrap-anywhere">
+        {backup.time ? `${age(backup.time, now)} old, lacks ${missing}` : "none known"}{" "}
+        <span className="text-muted">{details.join(" · ")}</span>
+      </span>
+    </Fact>
+  );
+}
 
 const TITLE = "Download a backup";
 

@@ -8,7 +8,7 @@ import { Icon } from "../../kit/icon";
 import { Fact } from "../../kit/panel";
 import { ProblemBox } from "../../kit/problem";
 import { count, plural, seconds, short } from "../../lib/format";
-import { backupOpen } from "./backup";
+import { BackupFact, backupOpen } from "./backup";
 
 function Hash({ text, what }: { text: string; what: string }) {
   if (!text) return <span className="text-muted">–</span>;
@@ -22,7 +22,7 @@ function Hash({ text, what }: { text: string; what: string }) {
   );
 }
 
-export function LogFacts({ cluster, mayWrite }: { cluster: ClusterStatus; mayWrite: boolean }) {
+export function LogFacts({ cluster, now, mayWrite }: { cluster: ClusterStatus; now: number; mayWrite: boolean }) {
   const lag = Number(cluster.checkpoint.split(".")[1] ?? 0) - Number(cluster.viewCheckpoint.split(".")[1] ?? 0);
   return (
     <section aria-labelledby="log" className="grid grid-cols-1 gap-3">
@@ -33,6 +33,7 @@ export function LogFacts({ cluster, mayWrite }: { cluster: ClusterStatus; mayWri
         <Fact term="Version">
           {cluster.version} <span className="text-muted">up {seconds(Number(cluster.uptimeSeconds))}</span>
         </Fact>
+        {cluster.backup && <BackupFact backup={cluster.backup} now={now} />}
         <Fact term="Checkpoint">
           <Hash text={cluster.checkpoint} what="the checkpoint" />
         </Fact>

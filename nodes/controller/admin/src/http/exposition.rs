@@ -3,6 +3,7 @@
 use crate::http::gateway_metrics::{gateways, sites};
 use crate::http::health_metrics::{expiring_keys, health};
 use crate::http::metric_writer::{BYTES, EVENTS, MICROSECONDS, MetricWriter};
+use crate::service::delivery::backup_status;
 use crate::service::maintenance::warnings;
 use cvlan_core::State;
 use cvlan_core::id::Checkpoint;
@@ -116,6 +117,14 @@ fn optional_gauges(out: &mut MetricWriter, app: &App, raft: &Status) {
         let age_ms = now_ms().saturating_sub(app.copies.backup_current_ms.load(Relaxed));
         out.value("cvlan_backup_interval_seconds", interval_s);
         out.value("cvlan_backup_age_seconds", age_ms / 1000);
+        let status = backup_status::status(app);
+        let is_missing = status.state == backup_status::DIRECTORY_MISSING;
+        out.value("cvlan_backup_directory_missing", u8::from(is_missing));
+        out.value("cvlan_backup_missing_events", status.missing_events);
+    }
+    let complete_ms = app.copies.backup_complete_ms.load(Relaxed);
+    if complete_ms > 0 && app.log.votes() {
+        out.value("cvlan_backup_lag_seconds", now_ms().saturating_sub(complete_ms) / 1000);
     }
 }
 

@@ -22,11 +22,17 @@ metrics! {
     gauge "cvlan_applied_seq" []
         "Sequence number of the last applied event.";
     gauge "cvlan_backup_age_seconds" []
-        "Time since the newest backup in `--backup-dir` last contained the whole log.";
+        "Time since the newest full backup in `--backup-dir` last contained the whole log.";
+    gauge "cvlan_backup_directory_missing" []
+        "1 if `--backup-dir` does not exist.";
     gauge "cvlan_backup_failing" []
-        "1 if the last backup to `--backup-dir` failed.";
+        "1 if the last full backup to `--backup-dir` failed.";
     gauge "cvlan_backup_interval_seconds" []
         "The value of `--backup-every`. Only with `--backup-dir`.";
+    gauge "cvlan_backup_lag_seconds" []
+        "Time since `--backup-dir` last had all events and keys. Only on a voter with a recovery key.";
+    gauge "cvlan_backup_missing_events" []
+        "Events that `--backup-dir` lacks.";
     gauge "cvlan_backup_timestamp_seconds" []
         "Time of this controller's newest backup. A restart forgets those of `cvlanctl cluster backup`.";
     gauge "cvlan_certificate_expiry_timestamp_seconds" ["for"]

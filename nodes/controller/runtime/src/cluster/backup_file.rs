@@ -15,7 +15,7 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 
 /// Read buffer size in bytes.
-const CHUNK_BYTES: usize = 1 << 20;
+const CHUNK_BYTES: usize = 64 << 10;
 
 /// The most recent completed backup.
 #[derive(Default)]
@@ -81,14 +81,17 @@ pub struct Reader {
 impl Reader {
     /// Opens a backup. `voter_keys` holds the voters' keys; if it is empty, signatures are not checked.
     pub fn open(path: &Path, voter_keys: Vec<Verifier>) -> Result<Self, BackupError> {
+        Self::with_checker(path, Checker::new(voter_keys))
+    }
+
+    fn with_checker(path: &Path, checker: Checker) -> Result<Self, BackupError> {
         let file = File::open(path)
             .map_err(|source| BackupError::Io { file: path.display().to_string(), source })?;
-        let (checker, records) = (Some(Checker::new(voter_keys)), Splitter::new(MAGIC, FORMAT));
         Ok(Self {
             path: path.to_owned(),
             file,
-            records,
-            checker,
+            records: Splitter::new(MAGIC, FORMAT),
+            checker: Some(checker),
             report: None,
             peeked: None,
             chunk: vec![0; CHUNK_BYTES],
@@ -133,6 +136,15 @@ impl Reader {
         }
     }
 
+    /// Verifies the rest of the file.
+    fn finish(&mut self) -> Result<BackupReport, BackupError> {
+        while self.entry()?.is_some() {}
+        self.report.take().ok_or_else(|| BackupError::Fault {
+            file: self.path.display().to_string(),
+            fault: Checker::default().fault("the file was not read to its end"),
+        })
+    }
+
     fn part(&mut self) -> Result<Option<Part>, BackupError> {
         if let Some(part) = self.peeked.take() {
             return Ok(Some(part));
@@ -173,10 +185,64 @@ impl Reader {
 
 /// Reads and verifies a whole backup.
 pub fn check(path: &Path, voter_keys: Vec<Verifier>) -> Result<BackupReport, BackupError> {
-    let mut reader = Reader::open(path, voter_keys)?;
-    while reader.entry()?.is_some() {}
-    reader.report.ok_or_else(|| BackupError::Fault {
-        file: path.display().to_string(),
-        fault: Checker::default().fault("the file was not read to its end"),
-    })
+    Reader::open(path, voter_keys)?.finish()
+}
+
+/// Reads the signed note of a backup or an increment, without verifying the file.
+pub fn read_note(path: &Path) -> Result<String, BackupError> {
+    let mut reader = Reader::open(path, Vec::new())?;
+    // An increment's first entry fails the check, but the header has been read by then.
+    let first = reader.part();
+    match reader.checker.as_ref().and_then(Checker::header) {
+        Some(header) => Ok(header.note.clone()),
+        None => first.map(|_| String::new()),
+    }
+}
+
+/// A verified full backup, and the verified increments that continue it.
+pub struct BackupChain {
+    full: PathBuf,
+    /// Each file with its first event.
+    increments: Vec<(PathBuf, u64)>,
+    /// Describes the whole chain. Its header is that of the last file.
+    pub report: BackupReport,
+}
+
+impl BackupChain {
+    /// Verifies a full backup. If `voter_keys` is empty, signatures are not checked.
+    pub fn open(full: &Path, voter_keys: Vec<Verifier>) -> Result<Self, BackupError> {
+        let report = check(full, voter_keys)?;
+        Ok(Self { full: full.to_owned(), increments: Vec::new(), report })
+    }
+
+    /// Verifies and appends an increment that starts at event `from`. An error leaves the chain unchanged.
+    pub fn extend(&mut self, path: &Path, from: u64) -> Result<(), BackupError> {
+        let checker = Checker::continuing(self.report.tree.clone(), from);
+        let added = Reader::with_checker(path, checker)?.finish()?;
+        let entries = self.report.entries + added.entries;
+        self.report = BackupReport { from: self.report.from, entries, ..added };
+        self.increments.push((path.to_owned(), from));
+        Ok(())
+    }
+
+    /// Opens the full backup, for its base snapshot and for [`Self::entries`].
+    pub fn reader(&self) -> Result<Reader, BackupError> {
+        Reader::open(&self.full, Vec::new())
+    }
+
+    /// Returns a function that yields the remaining entries of `reader`, and then those of the increments.
+    pub fn entries(
+        &self,
+        mut reader: Reader,
+    ) -> impl FnMut() -> Result<Option<BackupEntry>, BackupError> {
+        let mut increments = self.increments.iter();
+        move || loop {
+            if let Some(entry) = reader.entry()? {
+                return Ok(Some(entry));
+            }
+            let Some((path, from)) = increments.next() else { return Ok(None) };
+            let checker = Checker::continuing(reader.finish()?.tree, *from);
+            reader = Reader::with_checker(path, checker)?;
+        }
+    }
 }

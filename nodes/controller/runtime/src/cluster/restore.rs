@@ -10,7 +10,7 @@
 use crate::base::clock::now_ms;
 use crate::base::random::uuid;
 use crate::base::task::spawn_blocking;
-use crate::cluster::backup_file::{BackupError, Reader, check, to_restored as entry_restored};
+use crate::cluster::backup_file::{BackupChain, BackupError, to_restored as entry_restored};
 use crate::security::ca::MachineCas;
 use crate::security::cluster_keys::Secrets;
 use crate::security::identity::load_ca;
@@ -89,12 +89,24 @@ pub async fn restore_backup(
     store: Option<LogStore>,
     verifiers: Vec<Verifier>,
 ) -> Result<Restored, RestoreError> {
-    let identity = identity(keys_dir)?;
+    identity(keys_dir)?;
     leftovers(data)?;
     // Verify before writing, so that a damaged backup changes nothing.
     let path = from.to_owned();
-    let checked = spawn_blocking(move || check(&path, verifiers)).await;
-    let backup = checked.map_err(|e| io(from)(std::io::Error::other(e)))??;
+    let checked = spawn_blocking(move || BackupChain::open(&path, verifiers)).await;
+    let chain = checked.map_err(|e| io(from)(std::io::Error::other(e)))??;
+    restore_chain(chain, keys_dir, data, store).await
+}
+
+/// Like [`restore_backup`], for files that are already verified.
+pub async fn restore_chain(
+    chain: BackupChain,
+    keys_dir: &Path,
+    data: &Path,
+    store: Option<LogStore>,
+) -> Result<Restored, RestoreError> {
+    let identity = identity(keys_dir)?;
+    leftovers(data)?;
     let locked = FileDisk::open(data)?;
     let staging = data.join(STAGING_DIR);
     // Check again under the lock: another restore may have started meanwhile.
@@ -102,7 +114,7 @@ pub async fn restore_backup(
         remove_dir_if_exists(&data.join(name))?;
     }
     remove_dir_if_exists(&staging)?;
-    let built = build_data_dir((from, keys_dir), &staging, store, identity.member, &backup).await;
+    let built = build_data_dir(&chain, keys_dir, &staging, store, identity.member).await;
     let moved = built.and_then(|built| move_into_place(&staging, data).map(|()| built));
     if moved.is_err()
         && let Ok(names) = leftovers(data)
@@ -114,7 +126,7 @@ pub async fn restore_backup(
     remove_dir_if_exists(&staging)?;
     drop(locked);
     let (epoch, state) = moved?;
-    Ok(Restored { backup, member: identity.member, epoch, state })
+    Ok(Restored { backup: chain.report, member: identity.member, epoch, state })
 }
 
 /// Returns true if a restore into this directory was started but not finished. One that left only
@@ -165,11 +177,11 @@ fn remove_dir_if_exists(dir: &Path) -> Result<(), RestoreError> {
 /// Builds a member's complete data directory. Known limit: the tests do not interrupt a restore at
 /// each write, as they do for a forced new cluster.
 async fn build_data_dir(
-    (from, keys_dir): (&Path, &Path),
+    chain: &BackupChain,
+    keys_dir: &Path,
     dir: &Path,
     store: Option<LogStore>,
     member: u64,
-    backup: &BackupReport,
 ) -> Result<(Epoch, State), RestoreError> {
     std::fs::create_dir(dir).map_err(io(dir))?;
     let keys = copy_keys(keys_dir, dir)?;
@@ -187,9 +199,11 @@ async fn build_data_dir(
     let epoch = Epoch(uuid().into_bytes());
     let mut options = Options::<Rules>::single(LogStore::open(store, dir)?);
     options.member = member;
-    let mut reader = Reader::open(from, Vec::new())?;
+    let backup = &chain.report;
+    let mut reader = chain.reader()?;
     let base = reader.base()?;
-    let next = || Ok(reader.entry().map_err(std::io::Error::other)?.map(entry_restored));
+    let mut next_entry = chain.entries(reader);
+    let next = || Ok(next_entry().map_err(std::io::Error::other)?.map(entry_restored));
     let restored = std::sync::OnceLock::new();
     let check_keys = |state: &State| {
         restored.get_or_init(|| state.clone());

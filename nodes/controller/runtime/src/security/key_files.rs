@@ -1,4 +1,4 @@
-//! Key material in DATA/keys, which never leaves this host. The directory is 0700 and its files
+//! Key material in DATA/keys, which leaves this host only encrypted. The directory is 0700 and its files
 //! 0600; each is written atomically and synced.
 //!
 //! ```text
@@ -12,6 +12,7 @@
 //! `note.key`                  signs tree heads of the log
 //! `page`                      the web UI's certificate from an ACME server, with its key
 //! `restored`                  when this member last restored a backup or forced a new cluster
+//! `superseded`                the epochs in the backup directory from which this member was restored
 //! `members`                   the last known addresses of the other members
 //! `rebuild`                   a rebuild in progress (see cluster::rebuild)
 //! ```

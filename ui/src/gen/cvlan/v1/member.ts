@@ -253,7 +253,11 @@ export interface VoterQuestion {
     | boolean
     | undefined;
   /** Between members: a challenge of `zone check`, as JSON, for the name server. The response has no body. */
-  checkChallenge?: Uint8Array | undefined;
+  checkChallenge?:
+    | Uint8Array
+    | undefined;
+  /** Between members: what does this member's backup directory have? The response body is a BackupStatus, or empty. */
+  backupStatus?: boolean | undefined;
 }
 
 /**

@@ -254,7 +254,31 @@ export interface ClusterStatus {
    * Present unless a controller has confirmed a recent backup. It is not among `warnings`, because a cluster may be backed
    * up by other means.
    */
-  backupWarning?: string | undefined;
+  backupWarning?:
+    | string
+    | undefined;
+  /** The responding controller's backup directory. Without one, the newest backup that it knows of. */
+  backup?: BackupStatus | undefined;
+}
+
+/** BackupStatus describes how much of the log a backup has. */
+export interface BackupStatus {
+  /** One of none, downloaded, scheduled, continuous, directory_missing, failing, stalled. */
+  state: string;
+  /** The member that writes the backup, and its --backup-dir. Empty for a download. */
+  memberId: string;
+  directory: string;
+  /** The last event in the backup, and when it was written. Both are absent if there is no backup. */
+  seq: string;
+  time?:
+    | string
+    | undefined;
+  /** The number of events that a restore would lose. */
+  missingEvents: string;
+  /** What is wrong, and what to do. Empty if nothing is wrong. */
+  problem: string;
+  /** When the member last finished a check of the directory. */
+  checkTime?: string | undefined;
 }
 
 /** PostgresView is the view in PostgreSQL, as seen by one member. */

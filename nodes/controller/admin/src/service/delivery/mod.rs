@@ -3,3 +3,5 @@
 pub mod archive;
 pub mod backup;
 pub mod backup_deadline;
+pub mod backup_dir;
+pub mod backup_status;

@@ -13,6 +13,7 @@
 //!  AppProbe               from any member ─► has this member a change, a client that waits for a login, or a stalled log?
 //!  ObservationsAfter      from a voter? ─► waits for a change of the flows and logins
 //!  BackupDeadline         from any member ─► until when the known backups count as recent
+//!  BackupStatus           from any member ─► the last check of this member's backup directory
 //!  CheckChallenge         from any member ─► the name server serves it for a minute
 //!  WebhookPosition        read by any member; written by a voter of the current term
 //!  WebCertificateRequest  from a voter? ─► the same ACME settings? ─► the certificate with its key
@@ -184,6 +185,13 @@ impl RequestHandler<'_> {
                 let app = self.routers.borrow().as_ref().map(|routers| routers.app.clone());
                 let deadline_ms = app.map_or(0, |app| app.copies.backup_deadline_ms.load(Relaxed));
                 let body = deadline_ms.to_be_bytes().to_vec();
+                Ok(VoterAnswer { body, ..VoterAnswer::default() })
+            }
+            Some(Kind::BackupStatus(_)) => {
+                let app = self.routers.borrow().as_ref().map(|routers| routers.app.clone());
+                let writer = app.filter(|app| app.copies.backup_interval_s.is_some());
+                let status = writer.and_then(|app| app.copies.backup_status.lock().clone());
+                let body = status.as_ref().map(prost::Message::encode_to_vec).unwrap_or_default();
                 Ok(VoterAnswer { body, ..VoterAnswer::default() })
             }
             Some(Kind::CheckChallenge(request)) => Ok(self.check_challenge(&request).await?),

@@ -20,6 +20,7 @@ use crate::service::maintenance::certificates::step_ca::StepCa;
 use crate::service::sinks::Sink;
 use crate::service::sinks::webhook::RequestSlots;
 use cvlan_core::id::Seq;
+use cvlan_proto::v1::BackupStatus;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -123,6 +124,10 @@ pub struct Copies {
     pub backup_deadline_ms: AtomicU64,
     /// The last attempt to make a backup for `--backup-dir` failed.
     pub backup_fails: AtomicBool,
+    /// The last check of `--backup-dir`. Without that setting, the best report of another member.
+    pub backup_status: Mutex<Option<BackupStatus>>,
+    /// When `--backup-dir` last had the whole log and the keys; 0 without `--backup-recipient`.
+    pub backup_complete_ms: AtomicU64,
     /// The last attempt to write history into `--history-export` failed.
     pub history_export_fails: AtomicBool,
 }

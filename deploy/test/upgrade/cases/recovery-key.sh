@@ -1,0 +1,40 @@
+# shellcheck shell=bash
+# An upgrade adds no keys to the backup directory. One command does, and continues the release's backup.
+# From: 0.4.0 0.5.0
+# Entry: 0.6.0 A recovery key
+backups=/var/lib/cvlan-backups
+
+mkdir -p /run/systemd/system
+cvlan-api setup "$CONTROLLER" --backup-dir $backups
+eventually compgen -G "$backups/*.cvbackup"
+cp /etc/cvlan/api.env before.env
+
+use new
+systemctl stop cvlan-api
+prints 'cvlan-api recovery-key' cvlan-api setup "$CONTROLLER"
+eventually holds '.backup.state == "scheduled"' status
+released cvlanctl status
+cmp before.env /etc/cvlan/api.env
+fails compgen -G "$backups/*/"
+
+refuses 'must not be in' cvlan-api recovery-key $backups/key
+cvlan-api recovery-key first.key
+refuses --replace cvlan-api recovery-key second.key
+cvlanctl tenant create latest
+cvlan-api recovery-key second.key --replace
+eventually prints 'lacks 0 events; continuous' cvlanctl status
+cvlan-api restore --from $backups --recovery-key second.key --data-dir restored
+prints latest cvlan-api log events --data-dir restored
+
+# The release still runs with these settings, and its backup still restores in its way.
+use "$FROM"
+systemctl restart cvlan-api
+use new
+cvlan-api restore --from $backups/*.cvbackup --keys /var/lib/cvlan-api/keys --data-dir from-file
+
+# On a new host, a script's terminal does not get the key.
+systemctl stop cvlan-api
+rm -rf /etc/cvlan /var/lib/cvlan-api .config
+asks_nothing cvlan-api setup "$CONTROLLER"
+fails grep AGE-SECRET printed service.log /etc/cvlan/api.env
+grep -q AGE-SECRET /var/lib/cvlan-recovery.key

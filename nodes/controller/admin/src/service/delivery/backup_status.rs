@@ -1,0 +1,102 @@
+//! Reports how much of the log the backup has. It never touches the backup's disk, which may be stalled.
+
+use cvlan_core::id::MemberId;
+use cvlan_core::rules::timestamp_ms;
+use cvlan_proto::Message;
+use cvlan_proto::v1::BackupStatus;
+use cvlan_proto::v1::voter_question::Kind;
+use cvlan_runtime::base::clock::now_ms;
+use cvlan_runtime::service::App;
+use futures_util::future::join_all;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+use tokio::time::sleep;
+
+/// The values of `BackupStatus.state`.
+pub const NONE: &str = "none";
+const DOWNLOADED: &str = "downloaded";
+pub const SCHEDULED: &str = "scheduled";
+pub const CONTINUOUS: &str = "continuous";
+pub const DIRECTORY_MISSING: &str = "directory_missing";
+pub const FAILING: &str = "failing";
+const STALLED: &str = "stalled";
+
+const STALL_TIMEOUT_MS: u64 = 90_000;
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
+
+pub fn status(app: &App) -> BackupStatus {
+    let checked = app.copies.backup_status.lock().clone();
+    let status = match (checked, app.copies.backups.last()) {
+        (Some(checked), _) => diagnose(checked, app.copies.backup_fails.load(Relaxed), now_ms()),
+        (None, Some(last)) => BackupStatus {
+            state: DOWNLOADED.to_owned(),
+            seq: last.seq,
+            time: last.time,
+            ..BackupStatus::default()
+        },
+        (None, None) => BackupStatus { state: NONE.to_owned(), ..BackupStatus::default() },
+    };
+    BackupStatus { missing_events: app.log.head().seq.0.saturating_sub(status.seq), ..status }
+}
+
+fn diagnose(checked: BackupStatus, full_backup_fails: bool, now_ms: u64) -> BackupStatus {
+    let silent_ms = now_ms.saturating_sub(checked.check_time.as_ref().map_or(0, timestamp_ms));
+    let dir = format!("{} on member {}", checked.directory, checked.member_id);
+    let (state, problem) = match checked.state.as_str() {
+        _ if silent_ms > STALL_TIMEOUT_MS => {
+            (STALLED, format!("the backup directory {dir} does not respond; check its disk"))
+        }
+        DIRECTORY_MISSING => (
+            DIRECTORY_MISSING,
+            format!(
+                "the backup directory {dir} is gone; mount it, or create it for the controller's user"
+            ),
+        ),
+        FAILING => (FAILING, format!("the backup to {dir} fails: {}", checked.problem)),
+        _ if full_backup_fails => {
+            (FAILING, format!("the full backup to {dir} fails; the process log shows why"))
+        }
+        _ => return checked,
+    };
+    BackupStatus { state: state.to_owned(), problem, ..checked }
+}
+
+/// On a member without a backup directory, fetches the status of the member with the newest backup.
+pub async fn watch_others(app: Arc<App>) {
+    loop {
+        if app.copies.backup_interval_s.is_none() {
+            let members: Vec<MemberId> = app.log.head().state.members.keys().copied().collect();
+            let others = members.into_iter().filter(|member| *member != app.member);
+            let reports = join_all(others.map(|member| fetch(&app, member))).await;
+            *app.copies.backup_status.lock() =
+                reports.into_iter().flatten().max_by_key(|it| it.seq);
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+async fn fetch(app: &App, member: MemberId) -> Option<BackupStatus> {
+    let response = app.peers.voters.poll_member(member, Kind::BackupStatus(true)).await?;
+    BackupStatus::decode(response.body.as_slice()).ok().filter(|status| !status.state.is_empty())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn health_needs_a_recent_successful_check() {
+        for (state, full_backup_fails, now_ms, wanted) in [
+            (CONTINUOUS, false, STALL_TIMEOUT_MS, CONTINUOUS),
+            (CONTINUOUS, false, STALL_TIMEOUT_MS + 1, STALLED),
+            (CONTINUOUS, true, 0, FAILING),
+            (DIRECTORY_MISSING, true, 0, DIRECTORY_MISSING),
+        ] {
+            let checked = BackupStatus { state: state.to_owned(), ..BackupStatus::default() };
+            let status = diagnose(checked, full_backup_fails, now_ms);
+            assert_eq!(status.state, wanted);
+            assert_eq!(status.problem.is_empty(), wanted == CONTINUOUS);
+        }
+    }
+}

@@ -1,0 +1,182 @@
+//! Finds and verifies the files that a restore takes from a backup directory.
+
+use age::x25519::Identity;
+use anyhow::{Context, bail, ensure};
+use cvlan_admin::service::delivery::backup_dir::bundle::{KEYS_DIR, unpack};
+use cvlan_admin::service::delivery::backup_dir::layout::{
+    BackupWriter, BundleFile, EventFile, WriterFiles, list_names, parse_full,
+};
+use cvlan_runtime::cluster::backup_file::BackupChain;
+use cvlan_runtime::security::key_files::Keys;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use tempfile::TempDir;
+
+/// The file in keys/ that lists the epochs which a restore has replaced.
+pub const SUPERSEDED: &str = "superseded";
+
+pub struct BackupDirectory {
+    path: PathBuf,
+    key: Identity,
+    accept_loss: bool,
+    writers: BTreeMap<BackupWriter, WriterFiles>,
+    /// The writer whose subdirectory the user has named.
+    named: Option<BackupWriter>,
+}
+
+impl BackupDirectory {
+    pub fn open(from: &Path, key: Identity, accept_loss: bool) -> anyhow::Result<Self> {
+        let mut path = from.canonicalize().with_context(|| from.display().to_string())?;
+        ensure!(
+            path.is_dir(),
+            "with --recovery-key, --from must name the backup directory, not a file"
+        );
+        let named = path.file_name().and_then(|name| BackupWriter::parse(name.to_str()?));
+        if named.is_some() {
+            path.pop();
+        }
+        let shown = || path.display().to_string();
+        let names = list_names(&path).with_context(shown)?;
+        let owner = |name: &String| BackupWriter::parse(name).or_else(|| Some(parse_full(name)?.0));
+        let mut writers = BTreeMap::new();
+        for writer in names.iter().filter_map(owner).collect::<BTreeSet<_>>() {
+            let files = WriterFiles::list(&path, &writer).with_context(shown)?;
+            writers.insert(writer, files);
+        }
+        Ok(Self { path, key, accept_loss, writers, named })
+    }
+
+    pub fn epochs(&self) -> BTreeSet<String> {
+        self.writers.keys().map(|writer| writer.epoch.clone()).collect()
+    }
+
+    /// Returns the controller to restore. The user has to choose if several are possible.
+    pub fn select(&self) -> anyhow::Result<(&BackupWriter, &WriterFiles)> {
+        let dir = self.path.display();
+        let fulls = self
+            .writers
+            .iter()
+            .flat_map(|(writer, files)| files.fulls.iter().map(move |full| (&full.path, writer)));
+        let (newest, newest_writer) = fulls
+            .max()
+            .with_context(|| format!("{dir} has no full backup (a file that ends in .cvbackup)"))?;
+        let mut candidates: Vec<_> =
+            self.writers.iter().filter(|(_, files)| !files.keys.is_empty()).collect();
+        if let Some(named) = &self.named {
+            let found = candidates.into_iter().find(|(writer, _)| *writer == named);
+            return found.with_context(|| {
+                format!("{dir}/{named} has no keys (hint: name a voter's subdirectory)")
+            });
+        }
+
+        // A restored controller that was lost before its first full backup has replaced nothing.
+        candidates.retain(|(writer, _)| !self.pooled(writer, |files| &files.fulls).is_empty());
+        let superseded: Vec<String> = candidates
+            .iter()
+            .filter_map(|(_, files)| self.superseded_by(files))
+            .flatten()
+            .collect();
+        // A replaced epoch that has the newest backup kept running, as it does beside a drill.
+        candidates.retain(|(writer, _)| {
+            writer.epoch == newest_writer.epoch || !superseded.contains(&writer.epoch)
+        });
+        ensure!(
+            candidates.iter().any(|(writer, _)| writer.epoch == newest_writer.epoch),
+            "the directory has no keys for its newest backup, {} (hint: copy the subdirectories \
+             too; a backup that was made without a recovery key needs --from FILE --keys DIR)",
+            newest.display()
+        );
+        if let [only] = candidates.as_slice() {
+            return Ok(*only);
+        }
+        let choices = candidates.iter().map(|(writer, files)| {
+            let last = files.tip().map_or(0, |tip| tip.last);
+            format!("--from {dir}/{writer} (member {}, up to event {last})", writer.member)
+        });
+        bail!(
+            "{dir} has the backups of several controllers; name the one that this host replaces: {}",
+            choices.collect::<Vec<_>>().join(", or ")
+        )
+    }
+
+    /// Clocks can be wrong, so only a controller's own record orders the epochs.
+    fn superseded_by(&self, files: &WriterFiles) -> Option<Vec<String>> {
+        let unpacked = self.decrypt(files.keys.last()?).ok()?;
+        let keys = Keys::of(&unpacked.path().join(KEYS_DIR));
+        let mut epochs: Vec<String> = keys.json_read(SUPERSEDED).ok()?.unwrap_or_default();
+        let identity = keys.identity().ok()??;
+        epochs.extend(identity.left.map(|left| BackupWriter::new(left, identity.member).epoch));
+        Some(epochs)
+    }
+
+    /// All members of an epoch have the same log, so their files complete each other.
+    fn pooled(
+        &self,
+        writer: &BackupWriter,
+        kind: fn(&WriterFiles) -> &[EventFile],
+    ) -> Vec<&EventFile> {
+        let members = self.writers.iter().filter(|(other, _)| other.epoch == writer.epoch);
+        let mut files: Vec<_> = members.flat_map(|(_, files)| kind(files)).collect();
+        files.sort_by_key(|file| (file.first, file.last));
+        files
+    }
+
+    /// Verifies the newest intact full backup, and the increments after it.
+    pub fn verify_events(&self, writer: &BackupWriter) -> anyhow::Result<BackupChain> {
+        let fulls = self.pooled(writer, |files| &files.fulls);
+        let increments = self.pooled(writer, |files| &files.increments);
+        let warn = |error| eprintln!("cvlan-api: warning: {error}");
+        let intact = fulls
+            .iter()
+            .rev()
+            .find_map(|full| BackupChain::open(&full.path, Vec::new()).map_err(warn).ok());
+        let mut chain = intact.context("the directory has no intact full backup")?;
+        for file in &increments {
+            if file.continues(chain.report.events) {
+                chain.extend(&file.path, file.first).unwrap_or_else(warn);
+            }
+        }
+
+        let reached = chain.report.events;
+        let newest =
+            fulls.iter().chain(&increments).map(|file| file.last).max().unwrap_or_default();
+        if reached < newest {
+            let first = reached + 1;
+            let resumed = increments.iter().find(|file| file.first > first);
+            let last = resumed.map_or(newest, |file| file.first - 1);
+            self.permit_loss(
+                &format!("events {first} to {last} are missing or damaged, so the restore ends at event {reached} of {newest}"),
+                "look for another copy, or restore up to there with --accept-loss",
+            )?;
+        }
+        Ok(chain)
+    }
+
+    /// Decrypts the bundle that was current at event `seq` into a temporary directory.
+    pub fn open_bundle(&self, bundles: &[BundleFile], seq: u64) -> anyhow::Result<TempDir> {
+        let current = bundles.iter().rposition(|file| file.seq <= seq).unwrap_or_default();
+        let (older, newer) = bundles.split_at(current);
+        for file in newer.iter().chain(older.iter().rev()) {
+            match self.decrypt(file) {
+                Ok(unpacked) => return Ok(unpacked),
+                Err(error) => self.permit_loss(
+                    &format!("{}: {error}", file.path.display()),
+                    "check the key, or try the file's other versions with --accept-loss",
+                )?,
+            }
+        }
+        bail!("this recovery key decrypts none of these files")
+    }
+
+    fn decrypt(&self, file: &BundleFile) -> std::io::Result<TempDir> {
+        let dir = tempfile::tempdir()?;
+        unpack(&file.path, &self.key, dir.path())?;
+        Ok(dir)
+    }
+
+    fn permit_loss(&self, loss: &str, hint: &str) -> anyhow::Result<()> {
+        ensure!(self.accept_loss, "{loss} (hint: {hint})");
+        eprintln!("cvlan-api: warning: {loss}");
+        Ok(())
+    }
+}

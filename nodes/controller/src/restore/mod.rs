@@ -1,0 +1,187 @@
+//! `cvlan-api restore`: from a backup directory and its recovery key, or from one file and a copy of keys/.
+
+mod directory;
+mod report;
+
+use crate::data_owner::{DataOwner, reject_symlinks};
+use crate::offline::verifiers;
+use crate::setup::host_bundle::SavedHost;
+use crate::{lost_revocations, recovery_key};
+use anyhow::{Context, anyhow, ensure};
+use clap::Args;
+use cvlan_admin::service::delivery::backup_dir::bundle::{KEYS_DIR, SETTINGS_FILE, VOTERS_FILE};
+use cvlan_controller::process::config::{Options, Settings};
+use cvlan_core::log::export::check_majority;
+use cvlan_core::log::note::Note;
+use cvlan_raft::OpenError;
+use cvlan_runtime::cluster::backup_file::BackupChain;
+use cvlan_runtime::cluster::restore::{RestoreError, Restored, restore_backup, restore_chain};
+use cvlan_runtime::security::key_files::Keys;
+use directory::{BackupDirectory, SUPERSEDED};
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+#[derive(Args)]
+pub struct Restore {
+    /// The backup directory; with --keys, a backup file
+    #[arg(long, value_name = "FILE")]
+    from: PathBuf,
+    /// The file with the recovery key
+    #[arg(long, value_name = "FILE", required_unless_present = "keys", conflicts_with = "keys")]
+    recovery_key: Option<PathBuf>,
+    /// A copy of a voter's keys/ directory
+    #[arg(long, value_name = "DIR")]
+    keys: Option<PathBuf>,
+    /// Rehearse the restore in a temporary directory, and change nothing
+    #[arg(long, conflicts_with = "newer")]
+    check: bool,
+    /// Restore as much as possible although files are missing or damaged
+    #[arg(long, conflicts_with = "keys")]
+    accept_loss: bool,
+    /// File with the voters' public keys, from `cvlanctl log keys -o name`. The backup must be signed by a
+    /// majority of them. A backup directory has its own
+    #[arg(long, value_name = "FILE")]
+    voters: Option<PathBuf>,
+    /// List the revocations made after the backup, such as disabled nodes, so that you can repeat them. FILE is
+    /// a newer `cvlanctl log export`, a file sink, or the output of `cvlan-api log events`
+    #[arg(long, value_name = "FILE")]
+    newer: Option<PathBuf>,
+}
+
+impl Restore {
+    /// Unless the user `names_data_dir`, a backup directory is restored as this host's services.
+    pub async fn run(&self, options: &Options, names_data_dir: bool) -> anyhow::Result<ExitCode> {
+        self.newer.as_deref().map(lost_revocations::check_readable).transpose()?;
+        let rehearsal = self.check.then(tempfile::tempdir).transpose()?;
+        let data = rehearsal.as_ref().map_or(options.data_dir.as_path(), |dir| dir.path());
+        if let Some(key) = &self.recovery_key {
+            let as_service = !self.check && !names_data_dir;
+            self.restore_directory(options, key, data, as_service).await?;
+        } else if let Some(keys) = &self.keys {
+            self.restore_file(options, keys, data).await?;
+        }
+        if self.check {
+            println!("ok          this backup can be restored; nothing was changed");
+        }
+        Ok(ExitCode::SUCCESS)
+    }
+
+    async fn restore_file(
+        &self,
+        options: &Options,
+        keys: &Path,
+        data: &Path,
+    ) -> anyhow::Result<()> {
+        ensure!(
+            !self.from.is_dir(),
+            "a backup directory needs --recovery-key; with --keys, name one backup file"
+        );
+        let voters = verifiers(self.voters.as_deref())?;
+        let restoring = async {
+            restore_backup(&self.from, keys, data, options.log_store, voters)
+                .await
+                .map_err(with_hint)
+        };
+        self.print(&keep_owner(data, restoring).await?)?;
+        if !self.check {
+            println!(
+                "now         start cvlan-api --data-dir {} with that member's settings, then run \
+                 `cvlanctl cluster add`",
+                data.display()
+            );
+        }
+        Ok(())
+    }
+
+    async fn restore_directory(
+        &self,
+        options: &Options,
+        key: &Path,
+        data: &Path,
+        as_service: bool,
+    ) -> anyhow::Result<()> {
+        let directory =
+            BackupDirectory::open(&self.from, recovery_key::read(key)?, self.accept_loss)?;
+        let (writer, files) = directory.select()?;
+        let mut chain = directory.verify_events(writer)?;
+        let secrets = directory.open_bundle(&files.keys, chain.report.events)?;
+        self.check_signatures(&mut chain, secrets.path())?;
+        let saved_settings = secrets.path().join(SETTINGS_FILE);
+        let store = options.log_store.or(Settings::read_file(&saved_settings)?.log_store);
+
+        let reads_host = (as_service || self.check) && !files.hosts.is_empty();
+        let host_dir =
+            reads_host.then(|| directory.open_bundle(&files.hosts, u64::MAX)).transpose()?;
+        let host = host_dir.as_ref().map(|dir| SavedHost::new(dir.path()));
+        ensure!(
+            host.is_some() || !as_service,
+            "this backup has no settings of a systemd service (hint: restore the controller's data with --data-dir)"
+        );
+        let service = host.as_ref().filter(|_| as_service).map(SavedHost::install).transpose()?;
+        let data = service.as_ref().map_or(data, |service| service.data_dir());
+
+        let restoring = async {
+            let keys = secrets.path().join(KEYS_DIR);
+            let mut superseded = directory.epochs();
+            superseded
+                .extend(Keys::of(&keys).json_read::<Vec<String>>(SUPERSEDED)?.unwrap_or_default());
+            let restored = restore_chain(chain, &keys, data, store).await.map_err(with_hint)?;
+            Keys::open(data)?.json_write(SUPERSEDED, &superseded)?;
+            std::fs::copy(&saved_settings, data.join(SETTINGS_FILE)).context(SETTINGS_FILE)?;
+            Ok(restored)
+        };
+        self.print(&keep_owner(data, restoring).await?)?;
+        match &host {
+            Some(host) => println!("host        {}", host.describe()?),
+            None => println!("host        neither /etc/cvlan nor a gateway is restored"),
+        }
+        if let Some((host, service)) = host.zip(service.as_ref()) {
+            host.start(service)?;
+        } else if !self.check {
+            println!(
+                "now         start cvlan-api --data-dir {0} --config {0}/{SETTINGS_FILE}",
+                data.display()
+            );
+        }
+        Ok(())
+    }
+
+    /// The last file's signed root covers all earlier events.
+    fn check_signatures(&self, chain: &mut BackupChain, secrets: &Path) -> anyhow::Result<()> {
+        let voters = self.voters.clone().unwrap_or_else(|| secrets.join(VOTERS_FILE));
+        let note = Note::parse(chain.report.header.note.as_bytes())?;
+        let signers = check_majority(&note, &verifiers(Some(&voters))?).map_err(|why| {
+            anyhow!("{why} (hint: if the voters have changed, restore a member that was a voter until the end, or pass --voters)")
+        })?;
+        chain.report.signers = Some(signers);
+        Ok(())
+    }
+
+    fn print(&self, restored: &Restored) -> anyhow::Result<()> {
+        report::print_backup(&restored.backup)?;
+        if self.check {
+            return Ok(());
+        }
+        report::print_consequences(restored, self.newer.as_deref())
+    }
+}
+
+/// Gives the restored files to the owner of `data`. The restore itself stays root, because the backup and the keys may
+/// be readable only by root.
+async fn keep_owner(
+    data: &Path,
+    restoring: impl Future<Output = anyhow::Result<Restored>>,
+) -> anyhow::Result<Restored> {
+    let Some(owner) = DataOwner::of(data) else { return restoring.await };
+    reject_symlinks(data)?;
+    let restored = restoring.await?;
+    owner.chown_contents(data)?;
+    Ok(restored)
+}
+
+fn with_hint(error: RestoreError) -> anyhow::Error {
+    match error {
+        RestoreError::Log(error @ OpenError::Locked { .. }) => crate::with_hint(error.into()),
+        error => error.into(),
+    }
+}
