@@ -21,11 +21,8 @@ pub fn provisioning_warnings(
 ) -> Vec<v1::AccessWarning> {
     let mut warnings = Vec::new();
     for provider in state.providers_of(tenant) {
-        let expires_soon = |key: &&ApiKey| {
-            key.tenant == tenant
-                && !key.has_expired(now_ms)
-                && key.expires_ms < now_ms + EXPIRY_WARNING_MS
-        };
+        let expires_soon =
+            |key: &&ApiKey| key.tenant == tenant && key.expires_ms < now_ms + EXPIRY_WARNING_MS;
         warnings
             .extend(keys_of(state, provider).filter(expires_soon).map(|key| of_key(key, now_ms)));
         if has_stopped(state, provider, now_ms) {

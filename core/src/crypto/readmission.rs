@@ -10,7 +10,7 @@ use crate::state::{Readmission, State, SystemState};
 use cvlan_proto::v1;
 use uuid::Uuid;
 
-const RELEASED_GRACE_MS: u64 = 7 * 24 * 3_600_000;
+pub const RELEASED_GRACE_MS: u64 = 7 * 24 * 3_600_000;
 
 /// A node, vrouter or cluster member that asks for a new certificate.
 #[derive(Clone, Copy, Debug)]

@@ -125,4 +125,5 @@ start_vrouter
 start_agent laptop
 eventually grep 'ERROR.*this vrouter was removed' vrouter.log
 eventually grep 'ERROR.*this node was deleted' laptop-ctrl.log
+eventually fails prints 'inet ' ip -n laptop address show cvlan0
 echo "passed: day $day, a vrouter and a machine learned of their removal" >&3

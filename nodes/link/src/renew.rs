@@ -100,13 +100,15 @@ async fn run(
             continue;
         }
         let result = request_certificate(path, &identity, (&pins, unreported), &urls).await;
-        controller.set_renewal_refusal(match &result {
+        match &result {
             // The sync stream reports a disabled node, and notices sooner when that ends.
             Err(EnrolError::Refused { code, detail }) if code != DISABLED => {
-                Some(format!("the controller does not renew the certificate: {detail}"))
+                let refusal = format!("the controller does not renew the certificate: {detail}");
+                controller.set_renewal_refusal(Some(refusal));
             }
-            Ok(_) | Err(_) => None,
-        });
+            Ok(_) | Err(EnrolError::Refused { .. }) => controller.set_renewal_refusal(None),
+            Err(_) => {}
+        }
         match result {
             Ok(response) => {
                 let (certificate, ca_chain) = (response.certificate, response.ca_chain.concat());
@@ -231,12 +233,14 @@ async fn request_certificate(
             }
             Ok(response) if matches_key(&response.certificate, &key) => return Ok(response),
             Ok(_) => last_error = crypto(KEY_MISMATCH.to_owned()),
-            Err(ControllerError::Problem { code, detail, .. }) => {
-                last_error = EnrolError::Refused { code, detail }
-            }
-            // A refusal has the remedy, so an unreachable controller must not hide it.
-            Err(_) if matches!(last_error, EnrolError::Refused { .. }) => {}
-            Err(error) => last_error = crypto(error.to_string()),
+            Err(error) => match (error.is_final(), error) {
+                (true, ControllerError::Problem { code, detail, .. }) => {
+                    last_error = EnrolError::Refused { code, detail }
+                }
+                // A refusal has the remedy, so a busy or unreachable controller must not hide it.
+                _ if matches!(last_error, EnrolError::Refused { .. }) => {}
+                (_, error) => last_error = crypto(error.to_string()),
+            },
         }
     }
     Err(last_error)

@@ -15,7 +15,7 @@ use crate::security::identity::{CertificateStatus, check_certificate, load_certi
 use crate::security::key_files::Keys;
 use crate::security::pin::joiner_config;
 use crate::security::readmission::check_readmitted;
-use cvlan_core::crypto::readmission::Applicant;
+use cvlan_core::crypto::readmission::{Applicant, RELEASED_GRACE_MS};
 use cvlan_core::id::MemberId;
 use cvlan_proto::v1::{JoinRequest, JoinResponse};
 use rcgen::CertificateParams;
@@ -34,7 +34,7 @@ pub async fn renew_if_expired(
     let status = check_certificate(ca, &certificate, member, &key, now_ms());
     let others =
         keys.members()?.into_iter().filter(|(id, address)| *id != member && !address.is_empty());
-    let addresses: Vec<_> =
+    let mut addresses: Vec<_> =
         seeds.iter().cloned().chain(others.map(|(_, address)| address)).collect();
     if matches!(status, CertificateStatus::Valid(_)) || addresses.is_empty() {
         return Ok(None);
@@ -54,8 +54,15 @@ pub async fn renew_if_expired(
         }
         other => other,
     };
-    let response =
-        request_with_retry(tls, &addresses, &request, JOIN_TIMEOUT).await.map_err(not_renewed)?;
+    let mut result = request_with_retry(tls.clone(), &addresses, &request, JOIN_TIMEOUT).await;
+    // A voter of 0.5 rejects a renewal as a join without a token, so each address is the first once.
+    for _ in 1..addresses.len() {
+        if matches!(result, Err(JoinError::Rejected { .. })) {
+            addresses.rotate_left(1);
+            result = request_with_retry(tls.clone(), &addresses, &request, JOIN_TIMEOUT).await;
+        }
+    }
+    let response = result.map_err(not_renewed)?;
     let verified = verify_response(member, &pin, &key, &response, now_ms()).map_err(not_renewed)?;
     verified.persist_certificate(keys)?;
     tracing::info!("renewed this cluster member's expired certificate");
@@ -82,10 +89,12 @@ pub(super) async fn issue(
     })?;
     let is_genuine = cluster_keys.require()?.signer.ca().ever_signed(last);
     let own = member_read(last).filter(|it| is_genuine && it.key_sha256 == csr.key_sha256);
-    let expiry_ms = own.map_or(0, |it| it.not_after_ms);
+    // Version 0.5 gave a cluster member no week of grace.
+    let expiry_ms = own.map_or(0, |it| it.not_after_ms.saturating_sub(RELEASED_GRACE_MS));
     check_readmitted(
         &head.state,
         &Applicant { id: id.uuid(), created_ms: joined.joined_ms, expiry_ms },
-    )?;
+    )
+    .inspect_err(|problem| tracing::warn!("refused the learner {id}: {}", problem.detail))?;
     build_response(log, cluster_keys, id, csr)
 }
