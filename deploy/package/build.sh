@@ -179,7 +179,7 @@ build_servers() {
   package cvlan-controller "CVLAN controller for a self-hosted WireGuard mesh VPN, with cvlanctl" \
     "cvlan-api.service" "cvlan-api cvlanctl" \
     'if [ ! -e /etc/cvlan/api.env ]; then echo "cvlan: to set up the controller, run: cvlan-api setup NAME. NAME is the DNS name or address at which machines reach it. If you have a backup, run cvlan-api restore first" >&2; false; elif [ ! -e /var/lib/cvlan-api ]; then echo "cvlan: the settings in /etc/cvlan/api.env are ready; restore a backup first, or start a new controller with: systemctl enable --now cvlan-api" >&2; false; fi' \
-    '[ ! -e /var/lib/cvlan-api ] || echo "cvlan-controller: kept /var/lib/cvlan-api, because it contains the cluster keys; to remove everything, delete it, /var/lib/cvlan-backups, /var/lib/cvlan-recovery.key, /etc/cvlan/api.env and /etc/systemd/system/cvlan-api.service.d" >&2' tar
+    '[ ! -e /var/lib/cvlan-api ] || echo "cvlan-controller: kept /var/lib/cvlan-api, because it contains the cluster keys; to remove everything, delete it, /var/lib/cvlan-backups, /var/lib/cvlan-recovery.key, /etc/cvlan/backup-host.key, /etc/cvlan/api.env and /etc/systemd/system/cvlan-api.service.d" >&2' ""
   package cvlan-gateway "CVLAN gateway for phones and other devices without an agent" \
     "vrouterd.service" "vrouterd vrouterctl" \
     '[ -e /etc/cvlan/vrouter.env ] || echo "cvlan: the gateway needs settings in /etc/cvlan/vrouter.env; cvlanctl vrouter add NAME prints them" >&2' \

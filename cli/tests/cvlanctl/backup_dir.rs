@@ -1,10 +1,15 @@
 //! Restores a controller from its backup directory and the recovery key. The stage `story` does that under systemd.
 
 use crate::common::{Controller, Shell, binary};
-use cvlan_testkit::until_blocking;
+use cvlan_testkit::{announced, skip, until_blocking};
+use rustix::fs::{Mode, OFlags};
 use std::fs;
+use std::io::Write;
+use std::net::TcpStream;
 use std::path::PathBuf;
 use std::process::Command;
+use std::thread;
+use std::time::Duration;
 
 /// A controller whose `data`, `backups` and `key` are in the directory `at`.
 struct Host {
@@ -43,6 +48,35 @@ impl Host {
 
     fn restore(&self, flags: &str) -> Result<String, String> {
         self.api(&format!("restore --from backups --recovery-key key {flags}"))
+    }
+
+    fn check(&self) -> Result<String, String> {
+        self.restore("--check --data-dir new")
+    }
+
+    fn restart_with(&mut self, flag: &str) {
+        self.controller.kill();
+        self.controller.more.push(flag.to_owned());
+        self.controller.start_again();
+    }
+
+    fn log_in(&mut self) {
+        self.shell = Shell::admin(&self.controller);
+    }
+
+    /// A number in the backup's status.
+    fn reported(&self, field: &str) -> usize {
+        let status = self.shell.run("status -o json").json();
+        status["backup"][field].as_str().map_or(0, |number| number.parse().unwrap())
+    }
+
+    fn await_metric(&self, line: &str) {
+        until_blocking(line, || {
+            let mut stream = TcpStream::connect(("127.0.0.1", self.controller.ports[2])).unwrap();
+            stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").unwrap();
+            let metrics = std::io::read_to_string(stream).unwrap();
+            if metrics.lines().any(|it| it == line) { Ok(()) } else { Err(metrics) }
+        });
     }
 
     fn sh(&self, line: &str) {
@@ -97,7 +131,7 @@ fn assert_has(text: &str, part: &str) {
 fn the_last_change_survives_a_key_rotation_and_two_restores() {
     let mut host = Host::start();
     host.shell.run("cluster key replace --yes").ok();
-    host.shell = Shell::admin(&host.controller);
+    host.log_in();
     for tenant in ["first", "second"] {
         host.change(&format!("tenant create {tenant}"));
         host.controller.kill();
@@ -105,7 +139,7 @@ fn the_last_change_survives_a_key_rotation_and_two_restores() {
     }
     assert_eq!(host.shell.run("tenant list -o name").ok().out, "first\nsecond\n");
     host.shell.run("log verify").ok();
-    host.sh("! grep -rq -e 'PRIVATE KEY' -e AGE-SECRET -e $(cat data/keys/note.key) backups");
+    host.sh("grep -rqF -e 'PRIVATE KEY' -e AGE-SECRET -f data/keys/note.key backups; [ $? = 1 ]");
 }
 
 #[test]
@@ -125,7 +159,7 @@ fn a_restore_stops_at_a_gap_or_damage_until_the_loss_is_accepted() {
     let file = &host.increments()[intact];
     let content = fs::read(file).unwrap();
     fs::write(file, &content[..content.len() - 1]).unwrap();
-    assert_has(&host.restore("--check").unwrap_err(), file.file_name().unwrap().to_str().unwrap());
+    assert_has(&host.check().unwrap_err(), file.file_name().unwrap().to_str().unwrap());
     fs::remove_file(file).unwrap();
     assert_has(&host.restore("--data-dir new").unwrap_err(), "are missing or damaged");
     assert!(!host.at.join("new").exists());
@@ -141,37 +175,233 @@ fn a_lost_directory_is_reported_and_filled_again() {
     host.await_status("is gone");
     host.sh("mkdir backups");
     host.change("tenant create acme");
-    host.restore("--check").unwrap();
+    host.check().unwrap();
 }
 
 #[test]
-fn a_reverted_controller_does_not_continue_the_newer_backup() {
+fn damaged_files_are_written_again() {
+    let host = Host::start();
+    host.change("tenant create acme");
+    for files in ["*/*.keys.age", "*/*.cvevents", "*.cvbackup"] {
+        host.sh(&format!("truncate -s -9 backups/{files}"));
+        until_blocking(files, || host.check());
+    }
+}
+
+#[test]
+fn a_restore_stops_if_other_files_prove_a_loss() {
+    let mut host = Host::start();
+    host.controller.kill();
+    host.sh("ls -d backups/* >first-epoch");
+    host.replace("");
+    host.await_backup();
+    host.shell.run("tenant create acme").ok();
+    // A new setting causes a new bundle.
+    host.restart_with("--history-days=400");
+    host.await_backup();
+    host.controller.kill();
+    for (files, refusal) in
+        [("*/*.cvevents", "was written at event"), ("*.cvbackup", "its epoch has no full backup")]
+    {
+        host.sh(&format!("rm $(ls backups/{files} | grep -vFf first-epoch)"));
+        assert_has(&host.check().unwrap_err(), refusal);
+        host.restore("--check --data-dir new --accept-loss").unwrap();
+    }
+}
+
+#[test]
+fn a_drill_does_not_hide_later_events() {
+    let mut host = Host::start();
+    host.controller.kill();
+    host.sh("cp -r data production");
+    host.replace("");
+    host.await_backup();
+    host.controller.kill();
+    host.sh("cp data/settings.yaml production && rm -r data && mv production data");
+    host.controller.start_again();
+    host.log_in();
+    host.change("tenant create later");
+    assert_has(&host.check().unwrap_err(), "several controllers");
+}
+
+#[test]
+fn a_rehearsal_refuses_missing_and_forged_host_files() {
+    let mut host = Host::start();
+    host.controller.kill();
+    assert_has(&host.restore("--check").unwrap_err(), "no settings of a systemd service");
+    // The controller has encrypted this file.
+    host.sh("cd backups/*/ && cp 000001-*.keys.age 9-1-0.host.age");
+    for flags in ["--check", "--check --accept-loss"] {
+        assert_has(&host.restore(flags).unwrap_err(), "not authenticated");
+    }
+}
+
+#[test]
+fn a_reverted_controller_adds_nothing_to_the_newer_backup() {
     let mut host = Host::start();
     host.controller.kill();
     host.sh("cp -r data snapshot");
     host.controller.start_again();
+    host.shell.run("cluster key replace --yes").ok();
+    host.log_in();
     host.change("tenant create saved");
+    let saved = host.reported("seq");
     host.controller.kill();
-    host.sh("rm -r data && mv snapshot data");
+
+    host.sh("rm -r data && mv snapshot data && cp -r backups before");
     host.controller.start_again();
-    for number in 0..5 {
+    host.log_in();
+    // The fork overtakes the backup.
+    for number in 0..saved {
         host.shell.run(&format!("tenant create fork-{number}")).ok();
     }
+    host.restart_with("--backup-every=1");
+    host.await_metric("cvlan_backup_failing 1");
     host.await_status("has events that this controller lacks");
+    host.sh("diff -r before backups");
+
+    host.sh("mv backups newer");
+    host.await_backup();
     host.controller.kill();
+    host.sh("rm -r backups && mv newer backups");
     host.replace("");
+    host.log_in();
     assert_eq!(host.shell.run("tenant list -o name").ok().out, "saved\n");
 }
 
 #[test]
 fn a_stalled_backup_delays_no_write() {
     let mut host = Host::start();
-    // The backup blocks while it reads from this pipe.
-    host.sh("mkfifo pipe");
-    host.controller.more.push(format!("--backup-host-bundle={}/pipe", host.at.display()));
-    host.controller.kill();
-    host.controller.start_again();
-    let _writer = fs::File::options().write(true).open(host.at.join("pipe")).unwrap();
+    let bundle = host.at.join("bundle");
+    host.sh("touch bundle");
+    host.restart_with(&format!("--backup-host-bundle={}", bundle.display()));
+    host.await_backup();
+
+    host.sh("mkfifo pipe && mv pipe bundle");
+    let writer = until_blocking("the backup blocks on the pipe", || {
+        let flags = OFlags::WRONLY | OFlags::NONBLOCK | OFlags::CLOEXEC;
+        rustix::fs::open(&bundle, flags, Mode::empty()).map_err(|error| error.to_string())
+    });
+    let saved = host.reported("seq");
     host.shell.run("tenant create acme").ok();
-    assert!(!host.shell.run("status").ok().out.contains("continuous"));
+    assert!(saved > 0 && host.reported("missingEvents") > 0);
+    assert_eq!(host.reported("seq"), saved);
+
+    host.sh("touch file && mv file bundle");
+    drop(writer);
+    host.await_backup();
+}
+
+/// A file system with less space than a full backup must leave to the log.
+struct SmallDisk(PathBuf);
+
+impl SmallDisk {
+    /// Moves the host's directories with these `names` there.
+    fn mount(host: &mut Host, names: &[&str]) -> Option<Self> {
+        let dir = host.at.join("disk");
+        fs::create_dir(&dir).unwrap();
+        let mounted = Command::new("mount")
+            .args(["-t", "tmpfs", "-o", "size=127m", "tmpfs"])
+            .arg(&dir)
+            .status();
+        let disk = mounted.ok()?.success().then(|| Self(dir))?;
+        host.controller.kill();
+        for name in names {
+            host.sh(&format!("mv {name} disk && ln -s disk/{name} ."));
+        }
+        host.controller.start_again();
+        Some(disk)
+    }
+}
+
+impl Drop for SmallDisk {
+    fn drop(&mut self) {
+        drop(Command::new("umount").arg("--lazy").arg(&self.0).status());
+    }
+}
+
+#[test]
+fn increments_continue_without_space_for_a_full_backup() {
+    let mut host = Host::start();
+    let Some(_disk) = SmallDisk::mount(&mut host, &["data", "backups"]) else {
+        return skip("mounting a file system needs root");
+    };
+    host.restart_with("--backup-every=1");
+    host.await_status("the last full backup was not written");
+    host.shell.run("tenant create acme").ok();
+    host.await_status("lacks 0 events");
+}
+
+#[test]
+fn each_copy_restores_to_a_recent_prefix_in_soak() {
+    const COPIES: u64 = 20;
+    let mut host = Host::start();
+    let Some(_disk) = SmallDisk::mount(&mut host, &["backups"]) else {
+        return skip("mounting a file system needs root");
+    };
+    host.restart_with("--backup-every=10");
+    host.await_backup();
+
+    // For each copy, the last event that was reported as saved before it.
+    let mut copies = Vec::new();
+    let mut copy = |host: &Host, saved: usize| {
+        // Drafts and obsolete files may vanish during the copy.
+        host.sh(&format!("cp -r backups/ copy-{} || true", copies.len()));
+        copies.push(saved);
+    };
+    for moment in 0..COPIES {
+        host.change(&format!("tenant create before-{moment}"));
+        let saved = host.reported("seq");
+        thread::scope(|scope| {
+            let shell = &host.shell;
+            scope.spawn(move || {
+                if moment == COPIES / 2 {
+                    shell.run("cluster ca replace --yes").ok();
+                }
+                for number in 0..10 {
+                    shell.run(&format!("tenant create t-{moment}-{number}")).ok();
+                    // Real time: the pause only spreads the writes.
+                    thread::sleep(Duration::from_millis(100));
+                }
+            });
+            // Real time: the moments cover a round of the backup, and a copy must restore at any moment.
+            thread::sleep(Duration::from_millis(moment * 60));
+            copy(&host, saved);
+        });
+    }
+
+    host.await_backup();
+    let saved = host.reported("seq");
+    let mut attempts = 0;
+    // A removal of obsolete files may free some space again.
+    until_blocking("the backup fails", || {
+        attempts += 1;
+        host.sh("head -c 128m /dev/zero >>disk/filler 2>/dev/null; [ $? = 1 ]");
+        host.shell.run(&format!("tenant create full-{attempts}")).ok();
+        let status = host.shell.run("status").out;
+        if status.contains("No space left") { Ok(()) } else { Err(status) }
+    });
+    copy(&host, saved);
+    host.sh("rm disk/filler");
+    host.await_backup();
+    let saved = host.reported("seq");
+    host.shell.run("tenant create last").ok();
+    host.controller.kill();
+    copy(&host, saved);
+
+    let log = host.api("log events --data-dir data").unwrap();
+    for (number, saved) in copies.into_iter().enumerate() {
+        let restore =
+            format!("restore --from copy-{number} --recovery-key key --data-dir r-{number}");
+        let report = host.api(&restore).unwrap_or_else(|refusal| {
+            // The copy was made between new keys and their events.
+            assert_has(&refusal, "was written at event");
+            host.api(&format!("{restore} --accept-loss")).unwrap()
+        });
+        let lines: Vec<String> = report.lines().map(str::to_owned).collect();
+        let last: usize = announced(&lines, "last event").unwrap().parse().unwrap();
+        assert!(last >= saved, "copy {number} lacks event {saved}: {report}");
+        let restored = host.api(&format!("log events --data-dir r-{number}")).unwrap();
+        assert!(restored.lines().take(last).eq(log.lines().take(last)), "copy {number}");
+    }
 }

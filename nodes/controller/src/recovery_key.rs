@@ -1,7 +1,7 @@
 //! The file with a recovery key, in the format of `age-keygen`.
 
 use age::secrecy::ExposeSecret;
-use age::x25519::{Identity, Recipient};
+use age::x25519::Identity;
 use anyhow::{Context, bail};
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -18,11 +18,11 @@ pub fn read(path: &Path) -> anyhow::Result<Identity> {
     read.map_err(Into::into).and_then(|_| parse(&bytes)).with_context(|| path.display().to_string())
 }
 
-/// Returns the public half of the key in this file. It creates the key if the file does not exist.
-pub fn read_or_create(path: &Path) -> anyhow::Result<Recipient> {
+/// Returns the key in this file. It creates the key if the file does not exist.
+pub fn read_or_create(path: &Path) -> anyhow::Result<Identity> {
     check_path(path)?;
     if path.exists() {
-        return Ok(read(path)?.to_public());
+        return read(path);
     }
     let key = Identity::generate();
     let write = || -> std::io::Result<()> {
@@ -36,7 +36,7 @@ pub fn read_or_create(path: &Path) -> anyhow::Result<Recipient> {
         File::open(dir)?.sync_all()
     };
     write().with_context(|| format!("cannot write the recovery key to {}", path.display()))?;
-    Ok(key.to_public())
+    Ok(key)
 }
 
 /// Keeps a key that was typed in place of its file out of messages and file names.

@@ -52,7 +52,34 @@ pub fn run(force: bool) -> anyhow::Result<ExitCode> {
 
 /// Chooses the user for new settings. The service runs as root if the settings require that.
 pub fn choose() -> anyhow::Result<()> {
-    if !migrate(false)? && Path::new(DROP_INS).join(DROP_IN).exists() {
+    if migrate(false)? { Ok(()) } else { fall_back_to_root() }
+}
+
+/// Chooses the user after a restore, in which root has created the `data` directory and may have copied the `backups`.
+pub fn choose_restored(data: &Path, backups: Option<&Path>) -> anyhow::Result<()> {
+    // The unit itself corrects the default data directory.
+    let data = Some(data).filter(|data| *data != Path::new(DATA));
+    // The checks of `migrate` report a directory whose owner could not be changed.
+    let give_to = |user: &str| {
+        if let Some(data) = data {
+            let _ = execute(Command::new("chown").args(["-Rh", user, "--"]).arg(data.join("")));
+        }
+        // A new epoch needs none of the earlier files.
+        if let Some(backups) = backups {
+            let _ = execute(Command::new("chown").args([user, "--"]).arg(backups));
+        }
+    };
+    give_to(USER);
+    if migrate(false)? {
+        return Ok(());
+    }
+    // The unit's root lacks CAP_DAC_OVERRIDE.
+    give_to("root");
+    fall_back_to_root()
+}
+
+fn fall_back_to_root() -> anyhow::Result<()> {
+    if Path::new(DROP_INS).join(DROP_IN).exists() {
         write_drop_in("root")?;
     }
     Ok(())
@@ -89,7 +116,7 @@ fn migrate(force: bool) -> anyhow::Result<bool> {
     Ok(true)
 }
 
-fn create_user() -> anyhow::Result<()> {
+pub fn create_user() -> anyhow::Result<()> {
     if execute(Command::new("getent").args(["passwd", USER])).is_ok() {
         return Ok(());
     }

@@ -38,3 +38,19 @@ rm -rf /etc/cvlan /var/lib/cvlan-api .config
 asks_nothing cvlan-api setup "$CONTROLLER"
 fails grep AGE-SECRET printed service.log /etc/cvlan/api.env
 grep -q AGE-SECRET /var/lib/cvlan-recovery.key
+
+# Root copies the backup to its usual place on a new host. The restored service is still unprivileged.
+systemctl stop cvlan-api
+rm -r "${backups:?}"/*
+mkdir /run/cvlan-backup-host
+ln -s nowhere /etc/cvlan/dangling
+printf '%s\n' CVLAN_BACKUP_HOST_BUNDLE=/run/cvlan-backup-host/host.age CVLAN_DATA_DIR=/var/lib/custom/data >>/etc/cvlan/api.env
+cvlan-api backup-host
+systemctl start cvlan-api
+eventually prints 'lacks 0 events; continuous' cvlanctl status
+systemctl stop cvlan-api
+rm -r /etc/cvlan
+chown -R root $backups
+cvlan-api restore --from $backups --recovery-key /var/lib/cvlan-recovery.key
+grep -qx User=cvlan-api /etc/systemd/system/cvlan-api.service.d/10-user.conf
+prints 'root 600' stat -c '%U %a' /etc/cvlan/backup-host.key

@@ -2,7 +2,7 @@
 
 use age::x25519::Identity;
 use anyhow::{Context, bail, ensure};
-use cvlan_admin::service::delivery::backup_dir::bundle::{KEYS_DIR, unpack};
+use cvlan_admin::service::delivery::backup_dir::bundle::{KEYS_DIR, SecretBundle};
 use cvlan_admin::service::delivery::backup_dir::layout::{
     BackupWriter, BundleFile, EventFile, WriterFiles, list_names, parse_full,
 };
@@ -14,6 +14,16 @@ use tempfile::TempDir;
 
 /// The file in keys/ that lists the epochs which a restore has replaced.
 pub const SUPERSEDED: &str = "superseded";
+/// Each epoch with its last known event.
+pub type EpochEnds = BTreeMap<String, u64>;
+
+/// Whose bundles a restore accepts.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum BundleTrust {
+    AnyWriter,
+    /// Root on a host that was given the recovery key.
+    Authenticated,
+}
 
 pub struct BackupDirectory {
     path: PathBuf,
@@ -46,8 +56,14 @@ impl BackupDirectory {
         Ok(Self { path, key, accept_loss, writers, named })
     }
 
-    pub fn epochs(&self) -> BTreeSet<String> {
-        self.writers.keys().map(|writer| writer.epoch.clone()).collect()
+    /// Adds this directory's epochs to the `known` ones.
+    pub fn epoch_ends(&self, mut known: EpochEnds) -> EpochEnds {
+        for (writer, files) in &self.writers {
+            let events = files.fulls.iter().chain(&files.increments).map(|file| file.last);
+            let end = known.entry(writer.epoch.clone()).or_default();
+            *end = events.fold(*end, u64::max);
+        }
+        known
     }
 
     /// Returns the controller to restore. The user has to choose if several are possible.
@@ -69,14 +85,27 @@ impl BackupDirectory {
             });
         }
 
-        // A restored controller that was lost before its first full backup has replaced nothing.
         candidates.retain(|(writer, _)| !self.pooled(writer, |files| &files.fulls).is_empty());
+        // An epoch with events that its replacement never saw kept running, as it does beside a drill.
+        let ends = self.epoch_ends(EpochEnds::new());
         let superseded: Vec<String> = candidates
             .iter()
             .filter_map(|(_, files)| self.superseded_by(files))
             .flatten()
+            .filter(|(epoch, seen)| ends.get(epoch).is_none_or(|end| end <= seen))
+            .map(|(epoch, _)| epoch)
             .collect();
-        // A replaced epoch that has the newest backup kept running, as it does beside a drill.
+        for (writer, files) in &self.writers {
+            let has_files = files.latest_bundle().is_some() || !files.increments.is_empty();
+            let has_full = !self.pooled(writer, |files| &files.fulls).is_empty();
+            if has_files && !has_full && !superseded.contains(&writer.epoch) {
+                self.permit_loss(
+                    &format!("{dir}/{writer} may have the newest changes, but its epoch has no full backup"),
+                    "look for another copy, or restore an earlier epoch with --accept-loss",
+                )?;
+            }
+        }
+        // A replaced epoch that has the newest full backup also kept running.
         candidates.retain(|(writer, _)| {
             writer.epoch == newest_writer.epoch || !superseded.contains(&writer.epoch)
         });
@@ -100,12 +129,14 @@ impl BackupDirectory {
     }
 
     /// Clocks can be wrong, so only a controller's own record orders the epochs.
-    fn superseded_by(&self, files: &WriterFiles) -> Option<Vec<String>> {
-        let unpacked = self.decrypt(files.keys.last()?).ok()?;
+    fn superseded_by(&self, files: &WriterFiles) -> Option<EpochEnds> {
+        let unpacked = self.decrypt(files.keys.last()?, BundleTrust::AnyWriter).ok()?;
         let keys = Keys::of(&unpacked.path().join(KEYS_DIR));
-        let mut epochs: Vec<String> = keys.json_read(SUPERSEDED).ok()?.unwrap_or_default();
+        let mut epochs: EpochEnds = keys.json_read(SUPERSEDED).ok()?.unwrap_or_default();
         let identity = keys.identity().ok()??;
-        epochs.extend(identity.left.map(|left| BackupWriter::new(left, identity.member).epoch));
+        if let Some(left) = identity.left {
+            epochs.entry(BackupWriter::new(left, identity.member).epoch).or_insert(u64::MAX);
+        }
         Some(epochs)
     }
 
@@ -149,28 +180,51 @@ impl BackupDirectory {
                 "look for another copy, or restore up to there with --accept-loss",
             )?;
         }
+        let members = self.writers.iter().filter(|(other, _)| other.epoch == writer.epoch);
+        let bundles = members.filter_map(|(_, files)| files.latest_bundle());
+        if let Some(bundle) = bundles.filter(|file| file.seq > newest).max_by_key(|file| file.seq) {
+            self.permit_loss(
+                &format!(
+                    "{} was written at event {}, but the restore ends at event {reached}",
+                    bundle.path.display(),
+                    bundle.seq
+                ),
+                "look for a later copy, or restore up to there with --accept-loss",
+            )?;
+        }
         Ok(chain)
     }
 
     /// Decrypts the bundle that was current at event `seq` into a temporary directory.
-    pub fn open_bundle(&self, bundles: &[BundleFile], seq: u64) -> anyhow::Result<TempDir> {
+    pub fn open_bundle(
+        &self,
+        bundles: &[BundleFile],
+        seq: u64,
+        trust: BundleTrust,
+    ) -> anyhow::Result<TempDir> {
         let current = bundles.iter().rposition(|file| file.seq <= seq).unwrap_or_default();
         let (older, newer) = bundles.split_at(current);
         for file in newer.iter().chain(older.iter().rev()) {
-            match self.decrypt(file) {
+            match self.decrypt(file, trust) {
                 Ok(unpacked) => return Ok(unpacked),
                 Err(error) => self.permit_loss(
                     &format!("{}: {error}", file.path.display()),
-                    "check the key, or try the file's other versions with --accept-loss",
+                    "--accept-loss tries the file's other versions",
                 )?,
             }
         }
-        bail!("this recovery key decrypts none of these files")
+        bail!("none of these files can be used with this recovery key")
     }
 
-    fn decrypt(&self, file: &BundleFile) -> std::io::Result<TempDir> {
+    fn decrypt(&self, file: &BundleFile, trust: BundleTrust) -> anyhow::Result<TempDir> {
+        let mut bundle = SecretBundle::decrypt(&std::fs::read(&file.path)?, &self.key)?;
+        ensure!(
+            trust == BundleTrust::AnyWriter || bundle.verify(&self.key)?,
+            "the file is not authenticated, and may be forged; if its host had only the key's \
+             public half, inspect the file and pass --trust-host-files"
+        );
         let dir = tempfile::tempdir()?;
-        unpack(&file.path, &self.key, dir.path())?;
+        bundle.unpack(dir.path())?;
         Ok(dir)
     }
 

@@ -5,7 +5,7 @@ mod report;
 
 use crate::data_owner::{DataOwner, reject_symlinks};
 use crate::offline::verifiers;
-use crate::setup::host_bundle::SavedHost;
+use crate::setup::host_bundle::{SavedHost, store_secret};
 use crate::{lost_revocations, recovery_key};
 use anyhow::{Context, anyhow, ensure};
 use clap::Args;
@@ -17,7 +17,7 @@ use cvlan_raft::OpenError;
 use cvlan_runtime::cluster::backup_file::BackupChain;
 use cvlan_runtime::cluster::restore::{RestoreError, Restored, restore_backup, restore_chain};
 use cvlan_runtime::security::key_files::Keys;
-use directory::{BackupDirectory, SUPERSEDED};
+use directory::{BackupDirectory, BundleTrust, SUPERSEDED};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -38,6 +38,9 @@ pub struct Restore {
     /// Restore as much as possible although files are missing or damaged
     #[arg(long, conflicts_with = "keys")]
     accept_loss: bool,
+    /// Install the backup's /etc/cvlan and gateway although they are not authenticated
+    #[arg(long, conflicts_with = "keys")]
+    trust_host_files: bool,
     /// File with the voters' public keys, from `cvlanctl log keys -o name`. The backup must be signed by a
     /// majority of them. A backup directory has its own
     #[arg(long, value_name = "FILE")]
@@ -55,8 +58,7 @@ impl Restore {
         let rehearsal = self.check.then(tempfile::tempdir).transpose()?;
         let data = rehearsal.as_ref().map_or(options.data_dir.as_path(), |dir| dir.path());
         if let Some(key) = &self.recovery_key {
-            let as_service = !self.check && !names_data_dir;
-            self.restore_directory(options, key, data, as_service).await?;
+            self.restore_directory(options, key, data, !names_data_dir).await?;
         } else if let Some(keys) = &self.keys {
             self.restore_file(options, keys, data).await?;
         }
@@ -100,31 +102,32 @@ impl Restore {
         data: &Path,
         as_service: bool,
     ) -> anyhow::Result<()> {
-        let directory =
-            BackupDirectory::open(&self.from, recovery_key::read(key)?, self.accept_loss)?;
+        let key = recovery_key::read(key)?;
+        let directory = BackupDirectory::open(&self.from, key.clone(), self.accept_loss)?;
         let (writer, files) = directory.select()?;
         let mut chain = directory.verify_events(writer)?;
-        let secrets = directory.open_bundle(&files.keys, chain.report.events)?;
+        let secrets =
+            directory.open_bundle(&files.keys, chain.report.events, BundleTrust::AnyWriter)?;
         self.check_signatures(&mut chain, secrets.path())?;
         let saved_settings = secrets.path().join(SETTINGS_FILE);
         let store = options.log_store.or(Settings::read_file(&saved_settings)?.log_store);
 
-        let reads_host = (as_service || self.check) && !files.hosts.is_empty();
-        let host_dir =
-            reads_host.then(|| directory.open_bundle(&files.hosts, u64::MAX)).transpose()?;
-        let host = host_dir.as_ref().map(|dir| SavedHost::new(dir.path()));
         ensure!(
-            host.is_some() || !as_service,
-            "this backup has no settings of a systemd service (hint: restore the controller's data with --data-dir)"
+            !as_service || !files.hosts.is_empty(),
+            "this backup has no settings of a systemd service (hint: with --data-dir, only the controller's data is restored or checked)"
         );
-        let service = host.as_ref().filter(|_| as_service).map(SavedHost::install).transpose()?;
+        let trust =
+            if self.trust_host_files { BundleTrust::AnyWriter } else { BundleTrust::Authenticated };
+        let host_dir =
+            as_service.then(|| directory.open_bundle(&files.hosts, u64::MAX, trust)).transpose()?;
+        let host = host_dir.as_ref().map(|dir| SavedHost::open(dir.path())).transpose()?;
+        let service = host.as_ref().filter(|_| !self.check).map(SavedHost::install).transpose()?;
         let data = service.as_ref().map_or(data, |service| service.data_dir());
 
         let restoring = async {
             let keys = secrets.path().join(KEYS_DIR);
-            let mut superseded = directory.epochs();
-            superseded
-                .extend(Keys::of(&keys).json_read::<Vec<String>>(SUPERSEDED)?.unwrap_or_default());
+            let superseded =
+                directory.epoch_ends(Keys::of(&keys).json_read(SUPERSEDED)?.unwrap_or_default());
             let restored = restore_chain(chain, &keys, data, store).await.map_err(with_hint)?;
             Keys::open(data)?.json_write(SUPERSEDED, &superseded)?;
             std::fs::copy(&saved_settings, data.join(SETTINGS_FILE)).context(SETTINGS_FILE)?;
@@ -136,6 +139,7 @@ impl Restore {
             None => println!("host        neither /etc/cvlan nor a gateway is restored"),
         }
         if let Some((host, service)) = host.zip(service.as_ref()) {
+            store_secret(&key)?;
             host.start(service)?;
         } else if !self.check {
             println!(

@@ -4,19 +4,22 @@
 //! never sees the gateway's key, and root never writes to a directory of the controller.
 
 use crate::env_file::{EnvFile, set_variable};
-use crate::service_user::SETTINGS;
+use crate::service_user::{self, SETTINGS};
 use crate::setup::program::{UNIT, can_manage_services, output};
 use crate::setup::prompt::report;
 use crate::setup::saved_gateway::{self, SavedGateway};
-use crate::setup::service::{ca_pin, start_service};
-use crate::setup::settings::{JOIN_TOKENS, RECIPIENT, ServiceSettings};
+use crate::setup::saved_settings::{self, SavedSettings};
+use crate::setup::service::{ca_pin, start_unit};
+use crate::setup::settings::{BACKUPS, JOIN_TOKENS, RECIPIENT, ServiceSettings};
 use crate::setup::vrouter::{self, LocalVRouter};
-use age::x25519::Recipient;
+use age::x25519::{Identity, Recipient};
 use anyhow::{Context, ensure};
-use cvlan_admin::service::delivery::backup_dir::bundle::SecretBundle;
+use cvlan_admin::service::delivery::backup_dir::bundle::{SecretBundle, host_secret};
+use cvlan_admin::service::delivery::backup_dir::layout::{BackupWriter, list_names, parse_full};
 use cvlan_runtime::security::key_files::{Keys, file_write};
 use rustix::fs::Mode;
 use std::fs::{self, File};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::SystemTime;
@@ -26,10 +29,20 @@ const SETTINGS_DIR: &str = "/etc/cvlan";
 const OUTPUT_DIR: &str = "/run/cvlan-backup-host";
 const BUNDLE: &str = "host.age";
 const DIGEST: &str = "digest";
-/// The entries of the bundle. The program `tar` keeps the settings' modes, and their owners by name.
-const SETTINGS_ARCHIVE: &str = "etc-cvlan.tar";
-const API_SETTINGS: &str = "api.env";
+/// The file in `SETTINGS_DIR` that authenticates the bundle. Only root can read it.
+const SECRET: &str = "backup-host.key";
+/// The entries of the bundle.
+const API_SETTINGS: &str = "etc/api.env";
 const GATEWAY: &str = "gateway";
+
+pub fn store_secret(key: &Identity) -> anyhow::Result<()> {
+    fs::create_dir_all(SETTINGS_DIR).context(SETTINGS_DIR)?;
+    file_write(Path::new(SETTINGS_DIR), SECRET, host_secret(key)?.as_bytes(), 0o600).context(SECRET)
+}
+
+pub fn has_secret() -> bool {
+    Path::new(SETTINGS_DIR).join(SECRET).exists()
+}
 
 /// `cvlan-api backup-host`
 pub fn save() -> anyhow::Result<()> {
@@ -42,12 +55,12 @@ pub fn save() -> anyhow::Result<()> {
         true => SecretBundle::read_stable(|| saved_gateway::save(local.state_dir(), GATEWAY))?,
         false => SecretBundle::default(),
     };
-    let options =
-        ["--create", "--file=-", "--format=gnu", "--dereference", "-C", SETTINGS_DIR, "."];
-    let packed = Command::new("tar").args(options).output().context("tar")?;
-    ensure!(packed.status.success(), "{}", String::from_utf8_lossy(&packed.stderr).trim());
-    bundle.add(SETTINGS_ARCHIVE, packed.stdout);
-    bundle.add_file(API_SETTINGS, Path::new(SETTINGS))?;
+    saved_settings::save(Path::new(SETTINGS_DIR), &mut bundle)?;
+    if has_secret() {
+        bundle.authenticate(
+            fs::read(Path::new(SETTINGS_DIR).join(SECRET)).context(SECRET)?.trim_ascii(),
+        )?;
+    }
     publish(&bundle, &recipient).context(OUTPUT_DIR)
 }
 
@@ -69,11 +82,13 @@ fn publish(bundle: &SecretBundle, recipient: &Recipient) -> std::io::Result<()> 
 pub struct SavedHost {
     dir: PathBuf,
     gateway_dir: PathBuf,
+    settings: SavedSettings,
 }
 
 impl SavedHost {
-    pub fn new(dir: &Path) -> Self {
-        Self { dir: dir.to_owned(), gateway_dir: dir.join(GATEWAY) }
+    pub fn open(dir: &Path) -> anyhow::Result<Self> {
+        let settings = SavedSettings::open(dir)?;
+        Ok(Self { dir: dir.to_owned(), gateway_dir: dir.join(GATEWAY), settings })
     }
 
     fn gateway(&self) -> anyhow::Result<Option<SavedGateway<'_>>> {
@@ -110,9 +125,15 @@ impl SavedHost {
         if has_settings {
             report!("{SETTINGS} already exists, and is used instead of the one in the backup");
         }
-        fs::create_dir_all(SETTINGS_DIR).context(SETTINGS_DIR)?;
-        let options = ["--extract", "--skip-old-files", "-C", SETTINGS_DIR, "--file"];
-        output(Command::new("tar").args(options).arg(self.dir.join(SETTINGS_ARCHIVE)))?;
+        // Some files may belong to the user. The start of the service reports a failure.
+        let _ = service_user::create_user();
+        self.settings.install(Path::new(SETTINGS_DIR))?;
+        if !settings.data_dir().exists() {
+            // `install` ignores the umask, so the service's user can enter the parents that it creates.
+            output(
+                Command::new("install").args(["-d", "-m", "700", "--"]).arg(settings.data_dir()),
+            )?;
+        }
         JOIN_TOKENS.iter().try_for_each(|name| set_variable(SETTINGS, name, None))?;
 
         let local = LocalVRouter::read()?;
@@ -129,7 +150,9 @@ impl SavedHost {
     pub fn start(&self, settings: &ServiceSettings) -> anyhow::Result<()> {
         let gateway = self.gateway()?;
         let units = if gateway.is_some() { "cvlan-api vrouterd" } else { UNIT };
-        start_service(settings, false).with_context(|| {
+        let backups = settings.backup_dir().map(Path::new).filter(|dir| is_copied_backup(dir));
+        let chosen = service_user::choose_restored(settings.data_dir(), backups);
+        chosen.and_then(|()| start_unit(settings)).with_context(|| {
             format!("everything is restored; fix the following, then run `systemctl enable --now {units}`")
         })?;
         let url = settings.api_urls("localhost").into_iter().next().unwrap_or_default();
@@ -148,4 +171,14 @@ impl SavedHost {
              resolve to this host; `vrouterctl status` shows the gateway)",
         )
     }
+}
+
+/// Returns false for a directory that other users or programs may rely on, such as /var/backups.
+fn is_copied_backup(dir: &Path) -> bool {
+    let is_backup = |name: &String| {
+        let is_leftover = name.ends_with(".part") || name == "lost+found";
+        is_leftover || BackupWriter::parse(name).is_some() || parse_full(name).is_some()
+    };
+    let has_only_backups = list_names(dir).is_ok_and(|names| names.iter().all(is_backup));
+    dir == Path::new(BACKUPS) || (has_only_backups && dir.metadata().is_ok_and(|it| it.uid() == 0))
 }

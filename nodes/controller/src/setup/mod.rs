@@ -12,6 +12,7 @@ mod prompt;
 mod range;
 pub mod recovery;
 mod saved_gateway;
+mod saved_settings;
 mod service;
 pub mod settings;
 mod tailnet;

@@ -3,6 +3,7 @@
 use crate::env_file::{EnvFile, set_variable};
 use crate::recovery_key::read_or_create;
 use crate::service_user::SETTINGS;
+use crate::setup::host_bundle::{has_secret, store_secret};
 use crate::setup::program::{UNIT, can_manage_services, systemctl};
 use crate::setup::prompt::report;
 use crate::setup::settings::{BACKUP_DIR_DEFAULT, BACKUPS, RECIPIENT, ServiceSettings};
@@ -21,7 +22,7 @@ const KEY_FILE: &str = "/var/lib/cvlan-recovery.key";
 /// `setup` shows the key.
 pub fn create_key(is_attended: bool) -> anyhow::Result<String> {
     if !is_attended || Path::new(KEY_FILE).exists() {
-        return Ok(read_or_create(Path::new(KEY_FILE))?.to_string());
+        return adopt_key(&read_or_create(Path::new(KEY_FILE))?);
     }
     let key = Identity::generate();
     writeln!(
@@ -29,6 +30,12 @@ pub fn create_key(is_attended: bool) -> anyhow::Result<String> {
         "A restore needs this recovery key. It is shown only once, so save it in your password manager:\n\n  {}\n",
         key.to_string().expose_secret()
     )?;
+    adopt_key(&key)
+}
+
+/// Lets this host authenticate its files for `key`, and returns the key's public half.
+fn adopt_key(key: &Identity) -> anyhow::Result<String> {
+    store_secret(key)?;
     Ok(key.to_public().to_string())
 }
 
@@ -50,6 +57,9 @@ pub fn report_backup(settings: &ServiceSettings) {
                 "a restore also needs the recovery key: move {KEY_FILE} into your password manager"
             );
         }
+        Some(_) if !has_secret() => report!(
+            "a restore cannot authenticate this host's settings until you pass it the key once: sudo cvlan-api recovery-key FILE"
+        ),
         Some(_) => {}
     }
 }
@@ -70,7 +80,7 @@ pub struct RecoveryKey {
 impl RecoveryKey {
     pub fn run(&self) -> anyhow::Result<()> {
         if self.no_service {
-            println!("{}", read_or_create(&self.file)?);
+            println!("{}", read_or_create(&self.file)?.to_public());
             return Ok(());
         }
         ensure!(
@@ -83,7 +93,7 @@ impl RecoveryKey {
         let settings = ServiceSettings::existing(variables);
         self.check(&settings)?;
 
-        let recipient = read_or_create(&self.file)?.to_string();
+        let recipient = adopt_key(&read_or_create(&self.file)?)?;
         if settings.backup_dir().is_none() {
             let data = fs::metadata(settings.data_dir()).context("the data directory")?;
             fs::create_dir_all(BACKUPS)
@@ -106,14 +116,44 @@ impl RecoveryKey {
     fn check(&self, settings: &ServiceSettings) -> anyhow::Result<()> {
         let dir = settings.backup_dir().unwrap_or(BACKUPS);
         ensure!(
-            !std::path::absolute(&self.file)?.starts_with(dir),
+            !is_inside(&std::path::absolute(&self.file)?, Path::new(dir)),
             "the recovery key must not be in {dir}, because each copy of the backup could then be decrypted"
         );
         let Some(present) = settings.recipient().filter(|_| !self.replace) else { return Ok(()) };
         ensure!(
-            self.file.exists() && read_or_create(&self.file)?.to_string() == present,
+            self.file.exists() && read_or_create(&self.file)?.to_public().to_string() == present,
             "this controller already has another recovery key (hint: --replace replaces it)"
         );
         Ok(())
+    }
+}
+
+/// Compares inodes, because links, `..` and bind mounts give a directory many names. The file need not exist.
+fn is_inside(file: &Path, dir: &Path) -> bool {
+    let inode = |path: &Path| path.metadata().ok().map(|found| (found.dev(), found.ino()));
+    let Some(wanted) = inode(dir) else { return file.starts_with(dir) };
+    let mut resolved = file.ancestors().take(2).filter_map(|path| path.canonicalize().ok());
+    resolved.any(|path| path.ancestors().any(|parent| inode(parent) == Some(wanted)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_backup_directory_is_recognised_under_any_name() {
+        let top = tempfile::tempdir().unwrap();
+        let at = |name| top.path().join(name);
+        fs::create_dir_all(at("backups/sub")).unwrap();
+        fs::create_dir(at("other")).unwrap();
+        std::os::unix::fs::symlink("backups", at("link")).unwrap();
+        for (file, dir, wanted) in [
+            ("link/sub/key", "backups", true),
+            ("backups/key", "link", true),
+            ("other/../backups/key", "backups", true),
+            ("backups/../key", "backups", false),
+        ] {
+            assert_eq!(is_inside(&at(file), &at(dir)), wanted, "{file}");
+        }
     }
 }

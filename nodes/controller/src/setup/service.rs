@@ -22,6 +22,11 @@ pub fn start_service(settings: &ServiceSettings, is_running: bool) -> anyhow::Re
         let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(dir);
         created.with_context(|| format!("cannot create the backup directory {dir}"))?;
     }
+    start_unit(settings)
+}
+
+/// Starts the controller as the user that was chosen before.
+pub fn start_unit(settings: &ServiceSettings) -> anyhow::Result<()> {
     systemctl(&["daemon-reload"])?;
     // A running controller must restart to read new settings.
     let start = if settings.is_new { "restart" } else { "start" };

@@ -232,7 +232,7 @@ async fn a_backup_directory_behind_the_trimmed_log_gets_a_full_backup() {
         assert!(metrics.contains(&format!("\ncvlan_backup_{line}")), "{line}");
     }
     controller.running.stop().await;
-    let report = api("restore --from . --recovery-key key --check");
+    let report = api("restore --from . --recovery-key key --check --data-dir data");
     let lines: Vec<String> = report.lines().map(str::to_owned).collect();
     let restored: u64 = cvlan_testkit::announced(&lines, "last event").unwrap().parse().unwrap();
     assert!(restored >= saved && report.contains("in the snapshot"), "{report}");

@@ -9,7 +9,6 @@ use cvlan_runtime::base::clock::now_ms;
 use cvlan_runtime::service::App;
 use futures_util::future::join_all;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -28,7 +27,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(10);
 pub fn status(app: &App) -> BackupStatus {
     let checked = app.copies.backup_status.lock().clone();
     let status = match (checked, app.copies.backups.last()) {
-        (Some(checked), _) => diagnose(checked, app.copies.backup_fails.load(Relaxed), now_ms()),
+        (Some(checked), _) => diagnose(checked, now_ms()),
         (None, Some(last)) => BackupStatus {
             state: DOWNLOADED.to_owned(),
             seq: last.seq,
@@ -40,7 +39,7 @@ pub fn status(app: &App) -> BackupStatus {
     BackupStatus { missing_events: app.log.head().seq.0.saturating_sub(status.seq), ..status }
 }
 
-fn diagnose(checked: BackupStatus, full_backup_fails: bool, now_ms: u64) -> BackupStatus {
+fn diagnose(checked: BackupStatus, now_ms: u64) -> BackupStatus {
     let silent_ms = now_ms.saturating_sub(checked.check_time.as_ref().map_or(0, timestamp_ms));
     let dir = format!("{} on member {}", checked.directory, checked.member_id);
     let (state, problem) = match checked.state.as_str() {
@@ -54,9 +53,6 @@ fn diagnose(checked: BackupStatus, full_backup_fails: bool, now_ms: u64) -> Back
             ),
         ),
         FAILING => (FAILING, format!("the backup to {dir} fails: {}", checked.problem)),
-        _ if full_backup_fails => {
-            (FAILING, format!("the full backup to {dir} fails; the process log shows why"))
-        }
         _ => return checked,
     };
     BackupStatus { state: state.to_owned(), problem, ..checked }
@@ -87,14 +83,14 @@ mod tests {
 
     #[test]
     fn health_needs_a_recent_successful_check() {
-        for (state, full_backup_fails, now_ms, wanted) in [
-            (CONTINUOUS, false, STALL_TIMEOUT_MS, CONTINUOUS),
-            (CONTINUOUS, false, STALL_TIMEOUT_MS + 1, STALLED),
-            (CONTINUOUS, true, 0, FAILING),
-            (DIRECTORY_MISSING, true, 0, DIRECTORY_MISSING),
+        for (state, now_ms, wanted) in [
+            (CONTINUOUS, STALL_TIMEOUT_MS, CONTINUOUS),
+            (CONTINUOUS, STALL_TIMEOUT_MS + 1, STALLED),
+            (FAILING, 0, FAILING),
+            (DIRECTORY_MISSING, 0, DIRECTORY_MISSING),
         ] {
             let checked = BackupStatus { state: state.to_owned(), ..BackupStatus::default() };
-            let status = diagnose(checked, full_backup_fails, now_ms);
+            let status = diagnose(checked, now_ms);
             assert_eq!(status.state, wanted);
             assert_eq!(status.problem.is_empty(), wanted == CONTINUOUS);
         }

@@ -1,15 +1,20 @@
 //! Secret files in a backup directory: a tar archive, encrypted to the recovery key in the age format.
 
+use age::secrecy::ExposeSecret;
 use age::x25519::{Identity, Recipient};
+use hmac::{Hmac, Mac};
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
-use std::io;
-use std::path::{Path, PathBuf};
+use std::io::{self, Read, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Component, Path, PathBuf};
 
 /// The entries of a controller's bundle.
 pub const KEYS_DIR: &str = "keys";
 pub const SETTINGS_FILE: &str = "settings.yaml";
 pub const VOTERS_FILE: &str = "voters.keys";
+/// The entry that authenticates all other entries.
+const MAC_FILE: &str = "hmac";
 
 /// The content of files, by their relative paths.
 #[derive(Default, PartialEq, Eq)]
@@ -55,6 +60,55 @@ impl SecretBundle {
         age::encrypt(recipient, &self.archive()?).map_err(io::Error::other)
     }
 
+    /// Encryption does not identify the writer, because the recipient is public.
+    pub fn authenticate(&mut self, secret: &[u8]) -> io::Result<()> {
+        let tag = hmac(secret, &self.archive()?)?.finalize().into_bytes();
+        self.add(MAC_FILE, tag.to_vec());
+        Ok(())
+    }
+
+    /// Removes the HMAC, and returns true if its writer had the [`host_secret`] of `key`.
+    pub fn verify(&mut self, key: &Identity) -> io::Result<bool> {
+        let tag = self.0.remove(Path::new(MAC_FILE)).unwrap_or_default();
+        Ok(hmac(host_secret(key)?.as_bytes(), &self.archive()?)?.verify_slice(&tag).is_ok())
+    }
+
+    /// Accepts only regular files with relative paths, and ignores their owners and modes.
+    pub fn decrypt(encrypted: &[u8], key: &Identity) -> io::Result<Self> {
+        let archive = age::decrypt(key, encrypted).map_err(|error| match error {
+            age::DecryptError::NoMatchingKeys => {
+                io::Error::other("it is encrypted to another recovery key")
+            }
+            error => io::Error::other(format!("the file is damaged: {error}")),
+        })?;
+        let mut bundle = Self::default();
+        for entry in tar::Archive::new(archive.as_slice()).entries()? {
+            let mut entry = entry?;
+            let name = entry.path()?.into_owned();
+            if !entry.header().entry_type().is_file() || !is_contained(&name) {
+                return Err(io::Error::other(format!(
+                    "its entry {name:?} is not a regular file with a relative path"
+                )));
+            }
+            let mut content = Vec::new();
+            entry.read_to_end(&mut content)?;
+            bundle.add(name, content);
+        }
+        Ok(bundle)
+    }
+
+    /// Writes the files into the empty directory `to`.
+    pub fn unpack(&self, to: &Path) -> io::Result<()> {
+        for (name, content) in &self.0 {
+            let path = to.join(name);
+            std::fs::create_dir_all(path.parent().unwrap_or(to))?;
+            let mut file =
+                std::fs::File::options().write(true).create_new(true).mode(0o600).open(path)?;
+            file.write_all(content)?;
+        }
+        Ok(())
+    }
+
     fn archive(&self) -> io::Result<Vec<u8>> {
         let mut archive = tar::Builder::new(Vec::new());
         for (name, content) in &self.0 {
@@ -73,13 +127,19 @@ pub fn short_digest(bytes: &[u8]) -> String {
     hex::encode(Sha256::digest(bytes)).chars().take(16).collect()
 }
 
-/// Decrypts a bundle into the directory `to`.
-pub fn unpack(file: &Path, key: &Identity, to: &Path) -> io::Result<()> {
-    let archive = age::decrypt(key, &std::fs::read(file)?).map_err(|error| match error {
-        age::DecryptError::NoMatchingKeys => {
-            io::Error::other("it is encrypted to another recovery key")
-        }
-        error => io::Error::other(format!("the file is damaged: {error}")),
-    })?;
-    tar::Archive::new(archive.as_slice()).unpack(to)
+/// Returns true if the path cannot leave the directory to which it is joined.
+pub fn is_contained(path: &Path) -> bool {
+    path.components().all(|part| matches!(part, Component::Normal(_)))
+}
+
+/// Derives the secret with which root authenticates a host's bundle. The secret decrypts nothing.
+pub fn host_secret(key: &Identity) -> io::Result<String> {
+    let mac = hmac(key.to_string().expose_secret().as_bytes(), b"cvlan-backup-host-v1")?;
+    Ok(hex::encode(mac.finalize().into_bytes()))
+}
+
+fn hmac(secret: &[u8], message: &[u8]) -> io::Result<Hmac<Sha256>> {
+    let mac = Hmac::<Sha256>::new_from_slice(secret)
+        .map_err(|error| io::Error::other(error.to_string()))?;
+    Ok(mac.chain_update(message))
 }

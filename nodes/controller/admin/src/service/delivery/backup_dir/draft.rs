@@ -9,7 +9,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 const PARTIAL_SUFFIX: &str = ".part";
-/// Space that a backup leaves free on the log's file system.
+/// Space that a full backup leaves free on the log's file system. Increments may use it, because they grow only with the log.
 const LOG_RESERVE_BYTES: u64 = 128 << 20;
 
 #[derive(Clone)]
@@ -77,7 +77,7 @@ pub fn remove_drafts(dir: &Path, tag: &str) -> io::Result<()> {
     Ok(())
 }
 
-/// A backup on the file system of the `data` directory must leave room for the log.
+/// A full backup on the file system of the `data` directory must leave room for the log.
 pub fn check_space(dir: &Path, data: &Path, backup_bytes: u64) -> io::Result<()> {
     let stats = rustix::fs::statvfs(dir)?;
     let free = stats.f_bavail.saturating_mul(stats.f_frsize);

@@ -1,15 +1,18 @@
 //! Checks the backup directory regularly. With a recovery key, it also adds the new keys and events.
 //!
-//! Each round starts from a listing of the directory, so deleted files are noticed and written again.
+//! Each round starts from a listing of the directory, so deleted and damaged files are noticed and written again.
 
 use crate::service::delivery::backup::Backup;
 use crate::service::delivery::backup_dir::bundle::{
     KEYS_DIR, SETTINGS_FILE, SecretBundle, VOTERS_FILE, short_digest,
 };
-use crate::service::delivery::backup_dir::draft::{DraftFile, check_space, remove_drafts};
+use crate::service::delivery::backup_dir::draft::{DraftFile, remove_drafts};
 use crate::service::delivery::backup_dir::layout::{
     BackupWriter, BundleFile, EventFile, HOST, KEYS, WriterFiles, bundle_name, increment_name,
     list_names,
+};
+use crate::service::delivery::backup_dir::read_back::{
+    ReadBack, is_bundle_intact, verify_increment,
 };
 use crate::service::delivery::backup_status::{
     CONTINUOUS, DIRECTORY_MISSING, FAILING, NONE, SCHEDULED,
@@ -50,12 +53,20 @@ pub struct Recovery {
     pub interval: Duration,
 }
 
+/// What earlier rounds have found out.
+#[derive(Default)]
+struct RoundMemory {
+    read_back: ReadBack,
+    /// The newest file that was compared with the log, and whether it matched. The result outlasts a trim of the log.
+    compared: Option<(PathBuf, bool)>,
+}
+
 pub(super) struct BackupFollower {
     app: Arc<App>,
     dir: PathBuf,
     recovery: Option<Recovery>,
-    /// The newest file that is known to have this member's history. The lock admits one round at a time.
-    matched: Mutex<PathBuf>,
+    /// The lock admits one round at a time.
+    memory: Mutex<RoundMemory>,
     /// Notified while the directory has nothing that an increment could continue.
     pub full_backup_needed: Notify,
 }
@@ -72,7 +83,7 @@ impl BackupFollower {
         if recovery.is_some() {
             app.copies.backup_complete_ms.store(now_ms(), Relaxed);
         }
-        Self { app, dir, recovery, matched: Mutex::default(), full_backup_needed: Notify::new() }
+        Self { app, dir, recovery, memory: Mutex::default(), full_backup_needed: Notify::new() }
     }
 
     pub async fn run(&self) {
@@ -96,19 +107,26 @@ impl BackupFollower {
 
     /// Runs one round, and publishes its result.
     pub async fn update(&self) {
-        let mut matched = self.matched.lock().await;
+        let mut memory = self.memory.lock().await;
         let began_ms = now_ms();
         let mut tip = None;
-        let result = self.follow(&mut tip, &mut matched).await;
+        let mut result = self.follow(&mut tip, &mut memory).await;
         let mut time = None;
         if let Some(tip) = &tip {
             time = modified_ms(&tip.path).await.ok().map(timestamp);
         }
 
-        let state = *result.as_ref().unwrap_or(&FAILING);
-        if state == CONTINUOUS {
+        if result == Ok(CONTINUOUS) {
             self.app.copies.backup_complete_ms.store(began_ms, Relaxed);
         }
+        // Other members receive only the published status, so it has to include every failure.
+        if matches!(result, Ok(NONE | SCHEDULED | CONTINUOUS))
+            && self.app.copies.backup_fails.load(Relaxed)
+        {
+            result =
+                Err("the last full backup was not written; the process log shows why".to_owned());
+        }
+        let state = *result.as_ref().unwrap_or(&FAILING);
         let problem = result.err().unwrap_or_default();
         let mut published = self.app.copies.backup_status.lock();
         let status = published.get_or_insert_default();
@@ -126,13 +144,18 @@ impl BackupFollower {
     async fn follow(
         &self,
         tip: &mut Option<EventFile>,
-        matched: &mut PathBuf,
+        memory: &mut RoundMemory,
     ) -> Result<&'static str, String> {
         let Some(files) = self.list().await? else { return Ok(DIRECTORY_MISSING) };
         *tip = files.tip().cloned();
         let Some(recovery) = &self.recovery else {
             return Ok(if tip.is_some() { SCHEDULED } else { NONE });
         };
+
+        // A backup of another history has none of this log's latest events.
+        *tip = None;
+        let files = self.inspect(files, memory).await?;
+        *tip = files.tip().cloned();
 
         // The keys are read after the log's position, so they can decrypt everything up to it.
         let seq = self.app.log.head().seq.0;
@@ -144,13 +167,9 @@ impl BackupFollower {
             self.full_backup_needed.notify_waiters();
             return Ok(NONE);
         };
-        if *matched != tip.path {
-            self.check_history(tip, seq).await?;
-        }
         if tip.last < seq {
             *tip = self.save_events(own, tip.last + 1, seq).await?;
         }
-        matched.clone_from(&tip.path);
         // A learner lacks the cluster's keys, but its events extend a voter's files in a shared directory.
         host_saved.map(|()| if self.app.log.votes() { CONTINUOUS } else { SCHEDULED })
     }
@@ -171,7 +190,6 @@ impl BackupFollower {
         let dir = self.dir.clone();
         let data = self.app.site.data.clone();
         blocking(move || {
-            check_space(&dir, &data, 0)?;
             if !own.try_exists()? {
                 fs::create_dir(&own)?;
                 fs::File::open(dir)?.sync_all()?;
@@ -183,30 +201,75 @@ impl BackupFollower {
             let mut bundle = SecretBundle::read_stable(|| read_keys(&data))?;
             bundle.add(VOTERS_FILE, voters);
             bundle.add(SETTINGS_FILE, settings);
-            let draft = next_bundle(own, &saved, seq, &bundle.digest(&recipient)?, KEYS);
-            draft.map_or(Ok(()), |draft| draft.write(&bundle.encrypt(&recipient)?))
+            let digest = bundle.digest(&recipient)?;
+            let Some(number) = next_number(&saved, &digest) else { return Ok(()) };
+            let content = bundle.encrypt(&recipient)?;
+            let digests = format!("{digest}{}", short_digest(&content));
+            DraftFile { dir: own, name: bundle_name(number, seq, &digests, KEYS) }.write(&content)
         })
         .await
     }
 
-    /// Refuses to continue another history, which a controller has after its disk was reverted to a snapshot.
-    async fn check_history(&self, tip: &EventFile, seq: u64) -> Result<(), String> {
-        let path = tip.path.clone();
-        let note = blocking(move || read_note(&path).map_err(io::Error::other)).await;
-        let note = note.map_err(|why| format!("{why}; delete that file"))?;
-        let saved = Note::parse(note.as_bytes()).and_then(|note| TreeHead::parse(note.text()));
-        if tip.last <= seq {
-            let proof = self.app.log.prove(Seq(tip.last), None, None).await;
-            let root = proof.map_err(|error| self.handle_log_error(error.into()))?.root;
-            if saved.is_ok_and(|saved| saved.root == root) {
-                return Ok(());
-            }
+    /// Fails if a full backup would be mixed with the files of another history.
+    pub async fn check_history(&self) -> Result<(), String> {
+        if self.recovery.is_none() {
+            return Ok(());
+        }
+        let mut memory = self.memory.lock().await;
+        self.inspect(self.list().await?.unwrap_or_default(), &mut memory).await.map(drop)
+    }
+
+    /// Returns the intact files. Every write comes after this check: a controller whose disk was reverted to a
+    /// snapshot has another history, and its files would take precedence over the better ones.
+    async fn inspect(
+        &self,
+        mut files: WriterFiles,
+        memory: &mut RoundMemory,
+    ) -> Result<WriterFiles, String> {
+        let previous = memory.read_back.clone();
+        let (read_back, files) =
+            blocking(move || previous.drop_damaged(&mut files).map(|next| (next, files))).await?;
+        memory.read_back = read_back;
+
+        let seq = self.app.log.head().seq.0;
+        let mut is_own = files.latest_bundle().is_none_or(|file| file.seq <= seq);
+        if let Some(newest) =
+            files.fulls.iter().chain(&files.increments).max_by_key(|file| file.last)
+        {
+            is_own &= newest.last <= seq && self.matches_log(newest, memory).await?;
+        }
+        if is_own {
+            return Ok(files);
         }
         Err(format!(
-            "{} has events that this controller lacks; if its disk was reverted, restore that \
-             backup, or move the directory's content away",
-            tip.path.display()
+            "the directory has events that this controller lacks, so nothing is added; if its disk \
+             was reverted, restore that backup, or move *{}* out of the directory to start a new one",
+            self.writer()
         ))
+    }
+
+    async fn matches_log(
+        &self,
+        file: &EventFile,
+        memory: &mut RoundMemory,
+    ) -> Result<bool, String> {
+        if let Some((path, matches)) = &memory.compared
+            && *path == file.path
+        {
+            return Ok(*matches);
+        }
+        let path = file.path.clone();
+        let note = blocking(move || read_note(&path).map_err(io::Error::other)).await?;
+        let saved = Note::parse(note.as_bytes()).and_then(|note| TreeHead::parse(note.text()));
+        let matches =
+            match self.app.log.prove(Seq(file.last), None, None).await.map_err(Problem::from) {
+                Ok(proof) => saved.is_ok_and(|saved| saved.root == proof.root),
+                // The directory is older than the whole log, and only a full backup can continue it.
+                Err(problem) if problem.code == "history_gone" => true,
+                Err(problem) => return Err(problem.detail.into_owned()),
+            };
+        memory.compared = Some((file.path.clone(), matches));
+        Ok(matches)
     }
 
     async fn save_events(&self, own: PathBuf, first: u64, last: u64) -> Result<EventFile, String> {
@@ -214,7 +277,7 @@ impl BackupFollower {
         let backup = backup.map_err(|problem| self.handle_log_error(problem))?;
         let name = increment_name(first, last);
         let path = own.join(&name);
-        DraftFile { dir: own, name }.write_backup(backup, |_| Ok(())).await?;
+        DraftFile { dir: own, name }.write_backup(backup, verify_increment).await?;
         Ok(EventFile { path, first, last })
     }
 
@@ -256,26 +319,20 @@ async fn save_host(
             ));
         }
         let content = fs::read(source)?;
-        let draft = next_bundle(own, &saved, seq, &short_digest(&content), HOST);
-        draft.map_or(Ok(()), |draft| draft.write(&content))
+        let digest = short_digest(&content);
+        let Some(number) = next_number(&saved, &digest) else { return Ok(()) };
+        DraftFile { dir: own, name: bundle_name(number, seq, &digest, HOST) }.write(&content)
     })
     .await
 }
 
-/// Returns `None` if the newest of the `saved` bundles has this digest.
-fn next_bundle(
-    dir: PathBuf,
-    saved: &[BundleFile],
-    seq: u64,
-    digest: &str,
-    suffix: &str,
-) -> Option<DraftFile> {
-    let number = match saved.last() {
-        Some(newest) if newest.digest == digest => return None,
-        Some(newest) => newest.number.saturating_add(1),
-        None => 1,
-    };
-    Some(DraftFile { dir, name: bundle_name(number, seq, digest, suffix) })
+/// Numbers the next bundle. Returns `None` if the newest of the `saved` bundles has this digest and is intact.
+fn next_number(saved: &[BundleFile], digest: &str) -> Option<u64> {
+    match saved.last() {
+        Some(newest) if newest.digest.starts_with(digest) && is_bundle_intact(newest) => None,
+        Some(newest) => Some(newest.number.saturating_add(1)),
+        None => Some(1),
+    }
 }
 
 pub(super) async fn modified_ms(path: &Path) -> Result<u64, String> {

@@ -62,6 +62,7 @@ pub struct BundleFile {
     pub number: u64,
     /// The log's last event when the bundle was written.
     pub seq: u64,
+    /// Starts with the digest that detects a change, and ends with the digest of the encrypted file.
     pub digest: String,
 }
 
@@ -137,6 +138,11 @@ impl WriterFiles {
             }
         }
         Ok(files)
+    }
+
+    /// The bundle that was written at the latest event. It proves that the log has reached that event.
+    pub fn latest_bundle(&self) -> Option<&BundleFile> {
+        self.keys.iter().chain(&self.hosts).max_by_key(|file| file.seq)
     }
 
     /// The last file that follows the newest full backup without a gap.

@@ -7,4 +7,5 @@ pub mod bundle;
 mod draft;
 pub mod follower;
 pub mod layout;
+mod read_back;
 pub mod schedule;

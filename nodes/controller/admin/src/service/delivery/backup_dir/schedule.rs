@@ -110,6 +110,7 @@ async fn backup_once(
     let tag = format!("-{writer}-");
     blocking(move || fs::create_dir_all(&dir).and_then(|()| remove_drafts(&dir, &tag))).await?;
 
+    follower.check_history().await?;
     let backup =
         Backup::begin(app.clone(), 1, None).await.map_err(|problem| problem.detail.into_owned())?;
     // The keys for these events must be in the directory first.

@@ -1,0 +1,109 @@
+//! Reads back the files that a restore would use. A damaged file counts as absent, so its content is written again.
+
+use crate::service::delivery::backup_dir::bundle::short_digest;
+use crate::service::delivery::backup_dir::layout::{BundleFile, WriterFiles};
+use cvlan_core::log::backup::{FORMAT, MAGIC};
+use cvlan_core::log::records::Splitter;
+use cvlan_proto::v1::BackupRecord;
+use cvlan_proto::v1::backup_record::Kind;
+use cvlan_runtime::cluster::backup_file::{BackupError, read_note};
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{self, BufRead, BufReader};
+use std::path::{Path, PathBuf};
+use std::time::SystemTime;
+
+#[derive(Clone, Copy)]
+struct FileVerdict {
+    length: u64,
+    modified: SystemTime,
+    is_intact: bool,
+}
+
+/// The results of one round. A file with events is read again only if its size or time has changed.
+#[derive(Clone, Default)]
+pub(super) struct ReadBack(BTreeMap<PathBuf, FileVerdict>);
+
+impl ReadBack {
+    /// Leaves only intact files in the list, from the newest full backup on. Returns the results for the next round.
+    pub fn drop_damaged(&self, files: &mut WriterFiles) -> io::Result<Self> {
+        let mut next = Self::default();
+        while let Some(full) = files.fulls.last() {
+            // A full backup was verified when it was written, and a second pass would delay the increments.
+            let verify = if self.0.contains_key(&full.path) { is_complete } else { has_header };
+            if next.check(self, &full.path, verify)? {
+                break;
+            }
+            files.fulls.pop();
+        }
+        let covered = files.fulls.last().map_or(0, |full| full.last);
+        for file in std::mem::take(&mut files.increments) {
+            if file.last > covered && next.check(self, &file.path, is_complete)? {
+                files.increments.push(file);
+            }
+        }
+        Ok(next)
+    }
+
+    fn check(
+        &mut self,
+        previous: &Self,
+        path: &Path,
+        verify: fn(&Path) -> io::Result<bool>,
+    ) -> io::Result<bool> {
+        let named = |error| io::Error::other(format!("{}: {error}", path.display()));
+        let metadata = path.metadata().map_err(named)?;
+        let length = metadata.len();
+        let modified = metadata.modified()?;
+        let known =
+            previous.0.get(path).filter(|it| it.length == length && it.modified == modified);
+        let is_intact = known.map_or_else(|| verify(path), |it| Ok(it.is_intact)).map_err(named)?;
+        if known.is_none() && !is_intact {
+            tracing::warn!(path = %path.display(), "a backup file is damaged");
+        }
+        self.0.insert(path.to_owned(), FileVerdict { length, modified, is_intact });
+        Ok(is_intact)
+    }
+}
+
+pub(super) fn is_bundle_intact(file: &BundleFile) -> bool {
+    fs::read(&file.path).is_ok_and(|content| file.digest.ends_with(&short_digest(&content)))
+}
+
+pub(super) fn verify_increment(path: &Path) -> io::Result<()> {
+    match is_complete(path)? {
+        true => Ok(()),
+        false => {
+            Err(io::Error::other("a new file was damaged when it was read back; check the disk"))
+        }
+    }
+}
+
+fn has_header(path: &Path) -> io::Result<bool> {
+    match read_note(path) {
+        Err(BackupError::Io { source, .. }) => Err(source),
+        note => Ok(note.is_ok()),
+    }
+}
+
+/// Returns true if each record has the right checksum, and the last one is the end record.
+fn is_complete(path: &Path) -> io::Result<bool> {
+    let mut file = BufReader::new(File::open(path)?);
+    let mut records = Splitter::new(MAGIC, FORMAT);
+    let mut has_ended = false;
+    loop {
+        match records.next_record::<BackupRecord>() {
+            Err(_) => return Ok(false),
+            Ok(Some((record, _))) => has_ended = matches!(record.kind, Some(Kind::End(_))),
+            Ok(None) => {
+                let chunk = file.fill_buf()?;
+                let length = chunk.len();
+                if length == 0 {
+                    return Ok(has_ended && records.is_empty());
+                }
+                records.push(chunk);
+                file.consume(length);
+            }
+        }
+    }
+}
