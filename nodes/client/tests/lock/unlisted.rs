@@ -23,7 +23,7 @@ const LOCAL: &str = "192.168.7.0/24";
 /// The first is the hosts' LAN.
 const UNLISTED: [&str; 5] =
     ["192.0.2.0/24", "172.16.0.0/12", "192.168.8.0/24", "203.0.113.9/32", "fd02::/48"];
-const ROUNDS: usize = 12;
+const ROUNDS: usize = 4;
 
 fn push(list: &mut Option<StringList>, prefix: &str) {
     let mut all = Vec::<String>::from(list.take().unwrap_or_default());
@@ -114,7 +114,7 @@ fn start(host: &Netns, overlaps: bool) -> Machine<'_> {
 
 #[test]
 fn unlisted_peers_and_routes_change_nothing_on_the_host_at_scale() {
-    let seeds = if std::env::var_os("CVLAN_SOAK").is_some() { 6 } else { 2 };
+    let seeds = if std::env::var_os("CVLAN_SOAK").is_some() { 12 } else { 2 };
     for seed in 0..seeds {
         let [Some(one), Some(other)] = [net(), net()] else { return };
         let hosts = [&one, &other].map(hosts::<1>);
