@@ -143,6 +143,19 @@ fn the_last_change_survives_a_key_rotation_and_two_restores() {
 }
 
 #[test]
+fn a_stop_saves_the_last_change() {
+    let mut host = Host::start();
+    host.controller.more.pop();
+    host.restart_with("--backup-events-every=20");
+    host.shell.run("tenant create last").ok();
+    host.controller.member.terminate();
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    assert!(runtime.block_on(host.controller.member.wait_for_exit()).success());
+    host.replace("");
+    assert_eq!(host.shell.run("tenant list -o name").ok().out, "last\n");
+}
+
+#[test]
 fn a_restore_stops_at_a_gap_or_damage_until_the_loss_is_accepted() {
     let mut host = Host::start();
     host.change("tenant create kept");

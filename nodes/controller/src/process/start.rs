@@ -16,6 +16,7 @@ use crate::process::jobs::{self, Certificates};
 use cvlan_admin::http::admin::events::{AUDITS_SHARE, FOLLOWERS_MAX, FOLLOWERS_SHARE};
 use cvlan_admin::http::admin::export::{BACKUPS_MAX, EXPORTS_MAX, EXPORTS_SHARE};
 use cvlan_admin::http::admin::{RESPONSES_MAX, RESPONSES_SHARE};
+use cvlan_admin::service::delivery::backup_dir::follower::save_last_events;
 use cvlan_core::id::MemberId;
 use cvlan_core::member::MemberCommand;
 use cvlan_core::system::SystemCommand;
@@ -419,6 +420,7 @@ async fn application(
             backup_fails: false.into(),
             backup_status: Default::default(),
             backup_complete_ms: 0.into(),
+            backup_requested: Default::default(),
             history_export_fails: false.into(),
         },
         site: Site {
@@ -686,9 +688,10 @@ impl Running {
         }
     }
 
-    /// Shuts down gracefully within 10 s, releasing the data directory and the ports. A member with
+    /// Shuts down gracefully within 15 s, releasing the data directory and the ports. A member with
     /// a stalled disk cannot do so; the service manager's timeout kills it.
     pub async fn stop(self) {
+        save_last_events(&self.app).await;
         for job in self.jobs {
             job.abort();
             let _ = job.await;

@@ -128,6 +128,8 @@ pub struct Copies {
     pub backup_status: Mutex<Option<BackupStatus>>,
     /// When `--backup-dir` last had the whole log and the keys; 0 without `--backup-recipient`.
     pub backup_complete_ms: AtomicU64,
+    /// Asks for the next check of `--backup-dir` at once.
+    pub backup_requested: tokio::sync::Notify,
     /// The last attempt to write history into `--history-export` failed.
     pub history_export_fails: AtomicBool,
 }

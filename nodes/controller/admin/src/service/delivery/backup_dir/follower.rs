@@ -35,10 +35,13 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, UNIX_EPOCH};
 use std::{fs, io};
 use tokio::sync::{Mutex, Notify};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 /// The default and the longest pause between two rounds.
 pub const FOLLOW_INTERVAL: Duration = Duration::from_secs(20);
+/// How long a shutdown waits for the backup, and how often it polls.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
+const SHUTDOWN_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The host's timer confirms its bundle twice a minute.
 const HOST_BUNDLE_AGE_MAX: Duration = Duration::from_secs(300);
 
@@ -88,7 +91,8 @@ impl BackupFollower {
 
     pub async fn run(&self) {
         loop {
-            sleep(self.recovery.as_ref().map_or(FOLLOW_INTERVAL, |it| it.interval)).await;
+            let pause = self.recovery.as_ref().map_or(FOLLOW_INTERVAL, |it| it.interval);
+            let _ = timeout(pause, self.app.copies.backup_requested.notified()).await;
             self.update().await;
         }
     }
@@ -287,6 +291,26 @@ impl BackupFollower {
             self.full_backup_needed.notify_waiters();
         }
         problem.detail.into_owned()
+    }
+}
+
+/// Brings a continuous backup up to date before a shutdown, so that a planned move loses no change.
+pub async fn save_last_events(app: &App) {
+    if app.copies.backup_complete_ms.load(Relaxed) == 0 {
+        return;
+    }
+    let seq = app.log.head().seq.0;
+    let is_behind = || app.copies.backup_status.lock().as_ref().is_some_and(|it| it.seq < seq);
+    app.copies.backup_requested.notify_one();
+    let saved = timeout(SHUTDOWN_TIMEOUT, async {
+        while is_behind() {
+            sleep(SHUTDOWN_POLL_INTERVAL).await;
+        }
+    });
+    if saved.await.is_err() {
+        tracing::warn!(
+            "the backup directory does not reach event {seq}; the next start continues it"
+        );
     }
 }
 
