@@ -18,6 +18,7 @@ export const providerFold: Fold<Provider> = (items, { tenantId = "", provider, u
   return tenantId === scope && (provider || countsDiffer) ? undefined : items;
 };
 
+/** The form omits `manualProvisioning`, and an edit leaves that field as it is. */
 export const PROVIDER_LABELS = {
   name: "Name",
   issuer: "Issuer",
@@ -36,7 +37,7 @@ export const PROVIDER_LABELS = {
   lifetimeDays: "Lifetime in days",
   maxAgeSeconds: "Maximum authentication age in seconds",
   allowsPrivateAddresses: "Allow private addresses",
-} as const satisfies Record<keyof ProviderRequest, string>;
+} as const satisfies Record<Exclude<keyof ProviderRequest, "manualProvisioning">, string>;
 
 /** Lists have one item per line, because a group's name may contain spaces. */
 export type ProviderDraft = Record<keyof typeof PROVIDER_LABELS, string>;
