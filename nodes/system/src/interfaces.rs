@@ -7,7 +7,6 @@
 //! ```
 
 use crate::platform;
-use cvlan_base::net::internet::non_internet_ranges;
 use cvlan_base::net::scope::AddressScope;
 use ipnet::IpNet;
 use std::cmp::Reverse;
@@ -22,11 +21,6 @@ pub use crate::platform::{
 
 /// Maximum number of reported endpoints, matching the controller's limit.
 pub const ENDPOINTS_MAX: usize = cvlan_base::name::ENDPOINTS_MAX;
-
-/// A shorter route, such as 0.0.0.0/1 or 2000::/3, stands for the internet.
-const SITE_PREFIX_LEN_MIN: u8 = 8;
-/// The prefix length of an IPv6 link (RFC 7421). DHCPv6 assigns addresses without it.
-const IPV6_LINK_PREFIX_LEN: u8 = 64;
 
 /// What an interface connects to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,16 +44,6 @@ pub(crate) struct InterfaceAddress {
     pub transient: bool,
 }
 
-/// A route in the kernel.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct HostRoute {
-    /// `None` for a reject route.
-    pub interface: Option<String>,
-    pub prefix: IpNet,
-    /// It has no next hop.
-    pub is_on_link: bool,
-}
-
 /// The machine's attachment to a physical network.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LocalNetwork {
@@ -81,8 +65,6 @@ pub struct Interfaces {
     pub(crate) mac: [u8; 6],
     /// Next-hop routers, each with its interface.
     pub(crate) routers: Vec<(String, IpAddr)>,
-    /// Excludes the routes into tunnels.
-    pub(crate) routes: Vec<HostRoute>,
 }
 
 impl Interfaces {
@@ -118,30 +100,6 @@ impl Interfaces {
     /// The sorted interface addresses with their prefixes, excluding `ifname` and other tunnels.
     pub fn networks(&self, ifname: &str) -> Vec<IpNet> {
         self.networks_of(ifname, |kind| kind != InterfaceKind::Tunnel)
-    }
-
-    /// The networks with public addresses to which the machine belongs, aggregated: the prefixes of its interfaces, its next
-    /// hops, its on-link routes, and the routes that contain one of its addresses. A home router announces its whole delegated
-    /// prefix as such a route (RFC 7084, L-3).
-    pub fn own_public_networks(&self, ifname: &str) -> Vec<IpNet> {
-        let addresses = self.networks(ifname);
-        let links = addresses.iter().filter_map(|own| match own {
-            IpNet::V4(_) => Some(*own),
-            IpNet::V6(_) => IpNet::new(own.addr(), own.prefix_len().min(IPV6_LINK_PREFIX_LEN)).ok(),
-        });
-        let routes = self.routes.iter().filter(|route| {
-            route.is_on_link || addresses.iter().any(|own| route.prefix.contains(&own.addr()))
-        });
-        let mut networks = Vec::from_iter(links.chain(routes.map(|route| route.prefix)));
-        networks.extend(self.tunnels(ifname));
-        networks.extend(self.routers(ifname).into_iter().map(IpNet::from));
-
-        let private = non_internet_ranges();
-        networks.retain(|network| {
-            network.prefix_len() >= SITE_PREFIX_LEN_MIN
-                && !private.iter().any(|it| it.contains(network))
-        });
-        IpNet::aggregate(&networks)
     }
 
     /// The physical networks on which the machine has an address.
@@ -265,24 +223,6 @@ mod tests {
         });
         let mac = [0, 1, 2, 0xa, 0xb, 0xff];
         Interfaces { addresses: found.collect(), mac, ..Interfaces::default() }
-    }
-
-    #[test]
-    fn own_networks_come_from_addresses_and_routes() {
-        for (address, route, is_on_link, expected) in [
-            ("192.168.1.2/24", "0.0.0.0/0", false, "[]"),
-            ("198.51.100.2/24", "0.0.0.0/1", true, "[198.51.100.0/24]"),
-            ("192.168.1.2/24", "198.51.100.0/24", true, "[198.51.100.0/24]"),
-            ("192.168.1.2/24", "198.51.100.0/24", false, "[]"),
-            ("2001:db8:7:1::2/128", "2000::/3", false, "[2001:db8:7:1::/64]"),
-            ("2001:db8:7:1::2/64", "2001:db8:7::/56", false, "[2001:db8:7::/56]"),
-            ("fd00::2/64", "ff00::/8", true, "[]"),
-        ] {
-            let mut host = ifaces(&[("eth0", InterfaceKind::Network, address)]);
-            let prefix = route.parse().unwrap();
-            host.routes.push(HostRoute { interface: Some("eth0".into()), prefix, is_on_link });
-            assert_eq!(format!("{:?}", host.own_public_networks("cvlan0")), expected, "{route}");
-        }
     }
 
     #[test]

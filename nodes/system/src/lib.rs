@@ -6,6 +6,7 @@
 //!  dns_capture    DNS queries that go there too
 //!  interfaces     networks that this machine is on
 //!  network_watch  when they change
+//!  own_networks   those that an exit node keeps out of the internet
 //!  packet_filter  packets that this machine forwards for others
 //!  tcp_sockets    connections that programs of this machine have open
 //!  tailscale      addresses and rules of a Tailscale client
@@ -33,6 +34,7 @@ pub mod heartbeat;
 pub mod interfaces;
 pub mod name_table;
 pub mod network_watch;
+pub mod own_networks;
 pub mod packet_filter;
 pub mod routing;
 pub mod tailscale;

@@ -40,11 +40,13 @@ pub fn create_lock_dir(layer: &Path) -> std::io::Result<PathBuf> {
 
 /// Runs `program` with an `/etc/cvlan-lock` of its own, or not at all. The host may lack that mount point, so a read-only
 /// overlay adds it. `/etc/netns` stays writable, because an agent keeps its namespace's hosts file there.
+/// A directory `var-lib` in the layer overlays `/var/lib` in the same way.
 pub fn with_private_lock(layer: &Path, program: &Path) -> Command {
     let script = r#"(
             cd /etc
             mount -t overlay overlay -o "lowerdir=$0:/etc" /etc
             mount --bind "$0/cvlan-lock" /etc/cvlan-lock
+            [ ! -d "$0/var-lib" ] || mount -t overlay overlay -o "lowerdir=$0/var-lib:/var/lib" /var/lib
             [ ! -d netns ] || mount --no-canonicalize --bind netns /etc/netns
         )
         exec "$@""#;

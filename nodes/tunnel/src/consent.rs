@@ -2,6 +2,7 @@
 
 use crate::packet::{IdentMessage, addresses};
 use crate::{DropReason, Lock, PublicKey};
+use cvlan_system::own_networks::OwnNetworks;
 use ipnet::IpNet;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -18,17 +19,26 @@ pub struct Consent {
     pub reassigned: Arc<BTreeSet<IpAddr>>,
 }
 
-/// The machine's own public networks, which a default route does not cover.
+/// The addresses inside the machine's routes to which it does not forward.
 #[derive(Debug)]
 pub struct ClosedNetworks {
-    pub prefixes: Vec<IpNet>,
-    /// Its local addresses are the machine's own, and those of its subnet routes.
-    pub exceptions: Lock,
+    pub(crate) own: Arc<OwnNetworks>,
+    /// Its local addresses are open, and its remote ones are closed. It takes precedence over `own`.
+    routes: Lock,
 }
 
 impl ClosedNetworks {
+    /// `served` are the machine's CVLAN addresses and subnets. `excluded` are the longer prefixes of other routers.
+    pub fn new(own: Arc<OwnNetworks>, mut served: Lock, excluded: &[IpNet]) -> Self {
+        excluded.iter().for_each(|it| served.add_peer(PublicKey::default(), *it));
+        Self { own, routes: served }
+    }
+
+    /// The host's own addresses stay open, because it has access rules for its ports.
     fn contains(&self, address: IpAddr) -> bool {
-        self.prefixes.iter().any(|it| it.contains(&address)) && !self.exceptions.is_local(address)
+        !self.routes.is_local(address)
+            && (self.routes.is_remote(address) || self.own.contains(address))
+            && !self.own.is_host_address(address)
     }
 }
 
@@ -78,5 +88,23 @@ impl Consent {
         let client = message.flow.client.ip();
         let server = message.flow.server;
         self.check(key, client, server).or_else(|_| self.check(key, server, client))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_longest_route_decides_whether_an_address_is_closed() {
+        let prefix = |text: &str| text.parse::<IpNet>().unwrap();
+        let mut served = Lock::default();
+        served.add_local(prefix("10.0.0.0/8"));
+        served.add_local(prefix("10.1.1.0/24"));
+        let own = Arc::new(OwnNetworks::new("cvlan0"));
+        let closed = ClosedNetworks::new(own, served, &[prefix("10.1.0.0/16")]);
+        for (address, is_closed) in [("10.0.0.1", false), ("10.1.0.1", true), ("10.1.1.1", false)] {
+            assert_eq!(closed.contains(address.parse().unwrap()), is_closed, "{address}");
+        }
     }
 }

@@ -85,6 +85,8 @@ pub(crate) struct SavedConsent {
     pub ignored: BTreeSet<IpNet>,
     /// The listed prefixes whose current router the lock does not list for them.
     pub unlisted_routers: BTreeMap<IpNet, Uuid>,
+    /// The public subnets that have entered the tunnel by an exit node's line. They count as listed while they have a route.
+    pub exit_subnets: BTreeSet<IpNet>,
 }
 
 impl SavedConsent {

@@ -81,7 +81,7 @@ impl<T: Tunnel> Daemon<T> {
         self.limit_routes(routes)
     }
 
-    /// Call this after a change of the lock, the network map or the machine's networks.
+    /// Call this after a change of the lock or the network map.
     pub(super) fn share_consent(&mut self) {
         let own = self.config.iter().flat_map(|it| &it.addresses).map(|it| IpNet::from(it.addr()));
         let subnets = self.routes.local_subnets().map(|it| it.network);
@@ -104,6 +104,10 @@ impl<T: Tunnel> Daemon<T> {
     /// Removes the routes that root has not allowed.
     pub(super) fn limit_routes(&self, routes: Routes) -> Routes {
         let mut routes = self.limit_forwarding(routes);
+        routes.consent.exit_subnets = match self.lock() {
+            Some(_) => self.routes.consent.exit_subnets.clone(),
+            None => Default::default(),
+        };
         if let Some(lock) = self.intact_lock() {
             listed_routes::narrow(&mut routes, lock, |id| self.key_of(id));
         } else if self.lock().is_some() {

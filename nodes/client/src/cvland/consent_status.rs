@@ -45,12 +45,14 @@ impl<T: Tunnel> Daemon<T> {
 
     pub(super) fn lock_report(&self) -> v1::LockReport {
         let unknown = Admission::default();
-        let Admission { admitted, ipv4_only, refused, .. } =
+        let Admission { admitted, ipv4_only, refused, ipv4_exits, ipv6_exits, .. } =
             self.admission.as_ref().unwrap_or(&unknown);
         let ids = |all: &[Uuid]| all.iter().take(REPORTED_NODES_MAX).map(Uuid::to_string).collect();
         let routed = self.routes.behind.iter().filter(|_| self.lock().is_some());
         let limits = v1::AddressLimits {
             ipv4_only: ids(ipv4_only),
+            ipv4_exits: ids(ipv4_exits),
+            ipv6_exits: ids(ipv6_exits),
             routed_count: routed.clone().count() as u32,
             routed: texts(routed.map(|it| it.network).take(REPORTED_NODES_MAX)),
             closed_networks: texts(self.closed_networks().take(REPORTED_NODES_MAX)),

@@ -40,6 +40,9 @@ pub(crate) struct SavedState {
     pub names: Vec<u8>,
     /// The later changes of the map in `access` and `names`. `config` includes them. Only loading sets it.
     pub map_deltas: Vec<local::Config>,
+    /// False if the machine enrolled before 0.6, when an exit node forwarded to every public address. It is stored with the
+    /// configuration, so that no lost file can pass for an upgrade.
+    pub closes_own_networks: bool,
 }
 
 /// The file that holds the last configuration.
@@ -67,6 +70,8 @@ struct SavedConfig {
     /// Base64.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     names: String,
+    #[serde(default)]
+    closes_own_networks: bool,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -135,6 +140,7 @@ fn parse(saved: SavedConfig, deltas: Vec<SavedDelta>) -> Result<SavedState, Stri
         access: access.ok_or("invalid access rules")?,
         names: BASE64.decode(&saved.names).unwrap_or_default(),
         map_deltas,
+        closes_own_networks: saved.closes_own_networks,
     })
 }
 
@@ -236,6 +242,7 @@ impl ConfigFile {
             routes,
             access,
             names: BASE64.encode(&state.names),
+            closes_own_networks: state.closes_own_networks,
         };
         let text = serde_json::to_vec(&saved).map_err(|error| self.damaged(error))?;
         self.capacity = 0;
@@ -307,6 +314,7 @@ mod tests {
             routes,
             access,
             names: vec![7],
+            closes_own_networks: true,
             map_deltas: Vec::new(),
         };
         file.save(&state).unwrap();

@@ -68,6 +68,8 @@ fn narrow_subnets(
 
     let active = routes.local_subnets().map(|it| it.network).filter(|it| !is_internet(it));
     let served = Vec::from_iter(active.chain(routes.standby.iter().copied()));
+    let is_in_exit_line = |it: &IpNet| matches!(lock.table.routers_of(*it), Some((0, [_, ..])));
+    routes.consent.exit_subnets.retain(is_in_exit_line);
     let mut table = RouteTable::default();
     for ((_, prefix), routers) in candidates {
         // This machine reaches the subnets that it serves directly, not as a part of a wider route.
@@ -80,7 +82,8 @@ fn narrow_subnets(
                 }
             }
         }
-        for part in lock.listed_parts(prefix, None).into_iter().filter(is_remote) {
+        let carried = routes.consent.exit_subnets.iter().copied().filter(|it| prefix.contains(it));
+        for part in carried.chain(lock.listed_parts(prefix, None)).filter(is_remote) {
             if table.add(part, None) {
                 routes.consent.unlisted_routers.extend(routers.first().map(|id| (part, *id)));
             }
@@ -94,6 +97,7 @@ fn narrow_subnets(
         }
     }
 
+    routes.consent.exit_subnets = table.0.keys().copied().filter(is_in_exit_line).collect();
     for (network, router) in table.0 {
         match router {
             Some(router) => routes.behind.push(RemoteSubnet { network, router }),
@@ -134,6 +138,33 @@ mod tests {
             }
         }
         routes
+    }
+
+    #[test]
+    fn a_subnet_of_an_exit_line_stays_in_the_tunnel_after_a_failover() {
+        let mut exit_subnets = BTreeSet::new();
+        for (listed, given, expected) in [
+            ("0.0.0.0/0", "192.0.2.0/24=3", ""),
+            ("0.0.0.0/0", "192.0.2.0/24=2", "192.0.2.0/24=2"),
+            ("0.0.0.0/0", "192.0.2.0/24=3", "192.0.2.0/24"),
+            ("0.0.0.0/0", "192.0.2.0/24", "192.0.2.0/24"),
+            ("0.0.0.0/0", "", ""),
+            ("0.0.0.0/0", "192.0.2.0/24=3", ""),
+            ("0.0.0.0/0", "192.0.2.0/24=2", "192.0.2.0/24=2"),
+            ("100.64.0.2", "192.0.2.0/24=3", ""),
+        ] {
+            let text = format!("self 100.64.0.3\ngw {} {listed}", BASE64.encode([2; 32]));
+            let lock = LockFile::parse(text.as_bytes()).unwrap();
+            let (mut routes, expected) = (parse(given), parse(expected));
+            routes.consent.exit_subnets = exit_subnets;
+            narrow(&mut routes, &lock, |id| Some([id.as_bytes()[0]; 32]));
+            assert_eq!(
+                (routes.behind, routes.rejected),
+                (expected.behind, expected.rejected),
+                "{given}"
+            );
+            exit_subnets = routes.consent.exit_subnets;
+        }
     }
 
     #[test]

@@ -43,6 +43,7 @@ use crate::lock::{Admission, LockWatch};
 use crate::userspace::Stack;
 use cvlan_link::local::{self, Reply, Request, Warning};
 use cvlan_link::network_map::{MapDiff, SharedMap};
+use cvlan_system::own_networks::OwnNetworks;
 use cvlan_tunnel::{self as tunnel, HostNetwork, Tunnel, TunnelError};
 use cvlan_tunnel_state::access::AccessTable;
 use cvlan_tunnel_state::connections::ConnectionFile;
@@ -130,7 +131,9 @@ pub struct Daemon<T> {
     counters: Option<CounterRequests>,
     /// The host's network, not including the controllers' addresses.
     host_network: HostNetwork,
-    own_networks: own_networks::OwnNetworks,
+    own_networks: Arc<OwnNetworks>,
+    /// See [`SavedState::closes_own_networks`].
+    closes_own_networks: bool,
     preferences: SavedPreferences,
     preference_file: PreferenceFile,
     down_until: Option<user_control::Deadline>,
@@ -192,8 +195,16 @@ impl<T: Tunnel> Daemon<T> {
             }
             error => Err(error),
         })?;
-        let SavedState { config, controllers, control_names, routes, access, names, map_deltas } =
-            loaded.unwrap_or_default();
+        let SavedState {
+            config,
+            controllers,
+            control_names,
+            routes,
+            access,
+            names,
+            map_deltas,
+            closes_own_networks,
+        } = loaded.unwrap_or(SavedState { closes_own_networks: true, ..SavedState::default() });
         let preference_file = PreferenceFile::open(state_dir)?;
         let device = tunnel::Device {
             ifname: ifname.to_owned(),
@@ -246,7 +257,8 @@ impl<T: Tunnel> Daemon<T> {
             forwarding_warnings: watch::channel(Vec::new()).1,
             counters: None,
             host_network: HostNetwork::default(),
-            own_networks: own_networks::OwnNetworks::default(),
+            own_networks: Arc::new(OwnNetworks::new(ifname)),
+            closes_own_networks,
             preferences: preference_file.saved.clone().unwrap_or_default(),
             preference_file,
             down_until: None,
@@ -391,7 +403,8 @@ impl<T: Tunnel> Daemon<T> {
         self.access.invalidate(&diff);
         let is_map_changed = saved_names::is_changed(&diff)
             || rows.is_some_and(|rows| self.map.read().names().ne(&rows));
-        if is_map_changed || base.is_none() {
+        // Under a lock, the sources also depend on the keys.
+        if is_map_changed || base.is_none() || self.lock().is_some() {
             self.ssh.invalidate();
         }
         self.update_filter();
@@ -704,6 +717,7 @@ impl<T: Tunnel> Daemon<T> {
         // The next CVLAN has other routers.
         self.preferences.values.known_networks.retain(|known| known.is_trusted);
         self.preferences.prepare_enrolment();
+        self.closes_own_networks = true;
         self.bring_up();
         self.routes = Routes::default();
         self.tunnel.prefixes_set(prefix_table(&self.routes));

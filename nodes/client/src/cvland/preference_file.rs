@@ -27,8 +27,6 @@ pub(super) struct SavedPreferences {
     pub is_down: bool,
     /// `docker_short_names` is on only because version 0.2 behaved so.
     pub has_inherited_short_names: bool,
-    /// The machine enrolled before 0.6, when an exit node forwarded to every public address. `None` in an older file.
-    pub exit_opens_own_networks: Option<bool>,
     /// Who has set `tailscale_exemption`; `None` until an upgraded machine has learnt what it had.
     pub exemption_author: Option<Author>,
     /// As of the last start.
@@ -45,7 +43,6 @@ pub(super) enum Author {
 impl SavedPreferences {
     /// Replaces what the machine has inherited from an older version with the defaults of a new enrolment.
     pub fn prepare_enrolment(&mut self) {
-        self.exit_opens_own_networks = Some(false);
         if self.exemption_author != Some(Author::Root) {
             self.set_exemption(true, Author::Agent);
         }
@@ -100,7 +97,6 @@ impl PreferenceFile {
                 );
                 // It must not pass for an older version's file, which can open more.
                 SavedPreferences {
-                    exit_opens_own_networks: Some(false),
                     exemption_author: Some(Author::Agent),
                     ..SavedPreferences::default()
                 }

@@ -105,6 +105,7 @@ impl<T: Tunnel> Daemon<T> {
             access,
             names: saved_names::encode(&self.map.read()),
             map_deltas: Vec::new(),
+            closes_own_networks: self.closes_own_networks,
         })?;
         (self.unsaved, self.needs_save) = (None, false);
         Ok(())

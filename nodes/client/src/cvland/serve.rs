@@ -157,10 +157,6 @@ fn refresh_host_network<T: Tunnel>(daemon: &mut Daemon<T>, ifname: &str) {
              networks until it retries at the next network change"
         )
     });
-    // After an error, the known networks stay closed.
-    if let Ok(interfaces) = &read {
-        daemon.set_own_networks(interfaces);
-    }
     let interfaces = read.unwrap_or_default();
     daemon.set_local_networks(interfaces.local_networks(ifname), std::time::Instant::now());
     // Userspace mode shares no routes with Tailscale. After an error, the known addresses stay protected.

@@ -610,6 +610,7 @@ async fn a_new_enrolment_replaces_inherited_settings_but_not_those_of_root() {
     let fake = Fake::default();
     daemon(dir.path(), &fake).handle(config("a.1", vec![]), Instant::now()).await;
     std::fs::write(dir.path().join("preferences.json"), "{}").unwrap();
+    save_as_before_0_6(dir.path());
     let turn_off = Request::Query(r#"{"Set": {"tailscale_exemption": false}}"#.to_owned());
     for (request, opens_own_networks, is_exempt) in [
         (config("a.2", vec![]), true, false),
@@ -623,5 +624,33 @@ async fn a_new_enrolment_replaces_inherited_settings_but_not_those_of_root() {
         daemon.handle(request, Instant::now()).await;
         assert_eq!(daemon.exit_opens_own_networks(), opens_own_networks);
         assert_eq!(daemon.preferences.values.tailscale_exemption, is_exempt);
+    }
+}
+
+fn save_as_before_0_6(dir: &Path) {
+    let text = std::fs::read_to_string(dir.join("config.json")).unwrap();
+    std::fs::write(dir.join("config.json"), text.replace("closes_own_networks", "unknown"))
+        .unwrap();
+}
+
+/// Versions before 0.4 had no `preferences.json`.
+#[tokio::test]
+async fn no_lost_file_passes_for_an_upgrade() {
+    for (is_upgraded, lost) in
+        [(false, "preferences.json"), (false, "config.json"), (true, "preferences.json")]
+    {
+        let (dir, fake) = (tempfile::tempdir().unwrap(), Fake::default());
+        daemon(dir.path(), &fake).handle(config("a.1", vec![]), Instant::now()).await;
+        if is_upgraded {
+            save_as_before_0_6(dir.path());
+        }
+        std::fs::remove_file(dir.path().join(lost)).unwrap();
+        for _ in ["start", "restart"] {
+            let mut daemon = daemon(dir.path(), &fake);
+            daemon.load_preferences(dir.path(), Variables::default());
+            daemon.handle(config("a.2", vec![]), Instant::now()).await;
+            daemon.save().unwrap();
+            assert_eq!(daemon.exit_opens_own_networks(), is_upgraded, "{lost}");
+        }
     }
 }

@@ -48,11 +48,8 @@ impl<T: Tunnel> Daemon<T> {
                 }
             }
         }
-        if self.preferences.exit_opens_own_networks.is_none() {
-            match self.config {
-                Some(_) => self.preferences.exit_opens_own_networks = Some(true),
-                None => self.preferences.prepare_enrolment(),
-            }
+        if self.config.is_none() && self.preferences.exemption_author.is_none() {
+            self.preferences.prepare_enrolment();
         }
         // The loss of the settings must not open the owner's network.
         self.preferences.values.offered_routes_only |= self.routes.consent.offers.is_some();

@@ -18,6 +18,9 @@ pub struct Admission {
     /// Those of `admitted` that would also use IPv6, although the file lacks an address for that.
     pub ipv4_only: Vec<Uuid>,
     pub refused: Vec<Uuid>,
+    /// Those of `admitted` whose lines have 0.0.0.0/0, and ::/0.
+    pub ipv4_exits: Vec<Uuid>,
+    pub ipv6_exits: Vec<Uuid>,
     /// Each names a node of the file, and what the file lacks for it.
     mismatches: Vec<String>,
 }
@@ -50,6 +53,13 @@ impl Admission {
                 continue;
             }
             admission.admitted.push(peer.id);
+            for route in peer.default_routes.iter().filter(|it| lock.lists(&peer.public_key, **it))
+            {
+                match route.addr() {
+                    IpAddr::V4(_) => admission.ipv4_exits.push(peer.id),
+                    IpAddr::V6(_) => admission.ipv6_exits.push(peer.id),
+                }
+            }
             if used().any(IpAddr::is_ipv6) && (unlisted.is_some() || !unlisted_own.is_empty()) {
                 admission.ipv4_only.push(peer.id);
             }

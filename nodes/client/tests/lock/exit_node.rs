@@ -19,7 +19,6 @@ fn an_exit_node_forwards_to_its_own_networks_only_with_a_subnet_route() {
     add(&home.0, "fd07::9/64");
     add(&hosts[0].0, "fd07::1/64");
     ip(&format!("-n {} route add ::/0 via fd07::9", hosts[0].0));
-    sysctl(&hosts[0], "net.ipv6.conf.all.forwarding=1");
     let dir = tempfile::tempdir().unwrap();
     let (controller, token) = Controller::new(&net, dir.path(), 8444);
     controller.ctl("-t acme cvlan update office --ipv6 fd20::/64 --yes");
@@ -27,6 +26,27 @@ fn an_exit_node_forwards_to_its_own_networks_only_with_a_subnet_route() {
     controller.ctl("-t acme route add 0.0.0.0/0 --via gw");
     controller.ctl("-t acme route add ::/0 --via gw");
     wait_for("gw is the exit node", || laptop.cli(&["exit", "gw"]).is_empty());
+
+    let why = |to: &str| controller.ctl(&format!("-t acme why laptop {to} -o name"));
+    for (forwarding, verdict) in [(0, "stops"), (1, "passes")] {
+        sysctl(&hosts[0], &format!("net.ipv6.conf.all.forwarding={forwarding}"));
+        for (to, verdict) in [("2001:db8::9", verdict), ("internet", verdict), (WEBSITE, "passes")]
+        {
+            wait_for_text(verdict, || why(to));
+        }
+    }
+
+    // Even the first packet after the change is refused.
+    ip(&format!("-n {} tuntap add vpn mode tun", hosts[0].0));
+    ip(&format!("-n {} link set vpn up", hosts[0].0));
+    ip(&format!("-n {} route add 128.0.0.0/1 dev vpn table 7", hosts[0].0));
+    for target in ["dev lan", "dev vpn", "via 10.9.0.1 dev vpn onlink"] {
+        laptop.netns.wait_until_reachable(WEBSITE);
+        ip(&format!("-n {} route add 203.0.113.0/24 {target} table 7", hosts[0].0));
+        assert!(!laptop.netns.pings(WEBSITE), "{target}");
+        assert_dropped(laptop.netns, WEBSITE, &gw, "not_offered");
+        ip(&format!("-n {} route del 203.0.113.0/24 table 7", hosts[0].0));
+    }
 
     // Each printer is on the internet until the provider gives its prefix to the home.
     let printers = ["2001:db8:7::9", "198.51.100.9"];
@@ -55,4 +75,30 @@ fn an_exit_node_forwards_to_its_own_networks_only_with_a_subnet_route() {
     for open in [WEBSITE, printers[1], "2001:db8:7::1"] {
         laptop.netns.wait_until_reachable(open);
     }
+}
+
+#[test]
+fn a_longer_route_that_the_locks_omit_hangs_no_peer() {
+    let Some(net) = net() else { return };
+    let hosts = hosts::<3>(&net);
+    let _lan = lan(&hosts[0], 7);
+    let dir = tempfile::tempdir().unwrap();
+    let (controller, token) = Controller::new(&net, dir.path(), 8444);
+    let [gw, laptop, _other] = enrol(&controller, &token, &hosts, ["gw", "laptop", "other"]);
+    controller.ctl("-t acme route add 0.0.0.0/0 --via gw");
+    wait_for("gw is the exit node", || laptop.cli(&["exit", "gw"]).is_empty());
+    laptop.netns.wait_until_reachable(WEBSITE);
+    lock(&gw, "on laptop");
+    lock(&laptop, "on gw");
+    laptop.netns.wait_until_reachable(WEBSITE);
+    let why = || controller.ctl(&format!("-t acme why laptop {WEBSITE} -o name"));
+    wait_for_text("passes", why);
+
+    controller.ctl("-t acme route add 203.0.113.0/24 --via other");
+    for machine in [&gw, &laptop] {
+        wait_for_status(machine, "the route to 203.0.113.0/24");
+    }
+    assert_dropped(laptop.netns, WEBSITE, &gw, "not_offered");
+    assert!(connect(laptop.netns, WEBSITE).unwrap_err().contains("refused"));
+    wait_for_text("stops", why);
 }

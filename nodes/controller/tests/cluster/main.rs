@@ -15,6 +15,7 @@ mod flows;
 mod keys;
 mod life;
 mod lifecycle;
+mod lock;
 mod logins;
 mod partition;
 mod pending_change;

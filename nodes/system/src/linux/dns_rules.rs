@@ -26,6 +26,10 @@ const PRIORITIES: RangeInclusive<u32> = 5170..=5177;
 const TABLE_UDP: u32 = 5_000_000;
 const TABLE_TCP: u32 = 6_000_000;
 
+pub(super) fn is_capture_table(table: u32) -> bool {
+    [TABLE_UDP, TABLE_TCP].iter().any(|base| u16::try_from(table.wrapping_sub(*base)).is_ok())
+}
+
 /// The capture of one tunnel. It keeps no state, so it also repairs what another process has left.
 pub struct CaptureRouting {
     ifname: String,

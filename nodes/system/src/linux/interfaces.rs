@@ -57,10 +57,7 @@ pub fn interfaces_read() -> io::Result<Interfaces> {
     }
     macs.sort_by_key(|(other, _)| *other);
     let mac = macs.first().map(|(_, mac)| *mac).unwrap_or_default();
-    let is_local = |name: &String| kinds.get(name).is_some_and(|it| *it != InterfaceKind::Tunnel);
-    let routes =
-        upstream::routes().filter(|route| route.interface.as_ref().is_none_or(is_local)).collect();
-    Ok(Interfaces { addresses, mac, routers, routes })
+    Ok(Interfaces { addresses, mac, routers })
 }
 
 /// The addresses of all interfaces, including loopback and those that are down. The kernel delivers to all of them.
@@ -122,6 +119,10 @@ fn parse_transient_addresses(text: &str) -> BTreeSet<IpAddr> {
         (flags & IPV6_TRANSIENT_FLAGS != 0).then(|| Ipv6Addr::from(address).into())
     });
     lines.collect()
+}
+
+pub(super) fn is_tunnel(interface: &str) -> bool {
+    kind_read(&Path::new("/sys/class/net").join(interface), false) == InterfaceKind::Tunnel
 }
 
 /// Classifies an interface by its sysfs directory. `uplink` is true if a router is reached through

@@ -199,6 +199,16 @@ impl Netlink {
         Ok(routes.iter().flat_map(|route| &route.attributes).find_map(output_interface))
     }
 
+    /// Visits the routes of all tables and families. A BGP router has too many to collect them.
+    pub fn visit_routes(&self, mut visit: impl FnMut(&RouteMessage)) -> io::Result<()> {
+        self.send(Message::GetRoute(RouteMessage::default()), NLM_F_DUMP)?;
+        self.visit_replies(|reply| {
+            if let Message::NewRoute(route) = reply {
+                visit(&route);
+            }
+        })
+    }
+
     fn dump_routes(&self, table: u32, ipv6: bool) -> io::Result<Vec<RouteMessage>> {
         let mut message = RouteMessage::default();
         message.header.address_family = family(ipv6);
@@ -345,20 +355,25 @@ impl Netlink {
 
     /// Reads all responses to one request.
     fn read_replies(&self) -> io::Result<Vec<Message>> {
-        let mut read_replies = Vec::new();
+        let mut replies = Vec::new();
+        self.visit_replies(|reply| replies.push(reply))?;
+        Ok(replies)
+    }
+
+    fn visit_replies(&self, mut visit: impl FnMut(Message)) -> io::Result<()> {
         loop {
             let (bytes, _) = self.0.recv_from_full()?;
             let mut rest = &bytes[..];
             while let Some(length) = rest.first_chunk().map(|head| u32::from_ne_bytes(*head)) {
                 match NetlinkMessage::<Message>::deserialize(rest).map(|message| message.payload) {
-                    Ok(NetlinkPayload::InnerMessage(response)) => read_replies.push(response),
-                    Ok(NetlinkPayload::Done(done)) if done.code == 0 => return Ok(read_replies),
+                    Ok(NetlinkPayload::InnerMessage(response)) => visit(response),
+                    Ok(NetlinkPayload::Done(done)) if done.code == 0 => return Ok(()),
                     Ok(NetlinkPayload::Done(done)) => {
                         return Err(io::Error::from_raw_os_error(done.code.saturating_abs()));
                     }
                     Ok(NetlinkPayload::Error(error)) => match error.code {
                         Some(_) => return Err(error.to_io()),
-                        None => return Ok(read_replies),
+                        None => return Ok(()),
                     },
                     // No further message follows.
                     Err(error) if is_last(rest) => return Err(io::Error::other(error.to_string())),
@@ -373,7 +388,7 @@ impl Netlink {
     }
 }
 
-fn output_interface(attribute: &RouteAttribute) -> Option<u32> {
+pub(super) fn output_interface(attribute: &RouteAttribute) -> Option<u32> {
     match attribute {
         RouteAttribute::Oif(interface) => Some(*interface),
         _ => None,

@@ -2,8 +2,6 @@
 //! files, which differ between network namespaces.
 
 use super::FileWatch;
-use crate::interfaces::HostRoute;
-use ipnet::IpNet;
 use std::fs::File;
 use std::io::{BufRead, BufReader, Read};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -45,37 +43,6 @@ fn lines(path: &str) -> impl Iterator<Item = String> {
 pub(super) fn routers() -> Vec<(String, IpAddr)> {
     let ipv4 = lines(ROUTES_IPV4).filter_map(|line| router_ipv4(&line));
     ipv4.chain(lines(ROUTES_IPV6).filter_map(|line| router_ipv6(&line))).collect()
-}
-
-/// For IPv4, only those of the main table.
-pub(super) fn routes() -> impl Iterator<Item = HostRoute> {
-    let ipv4 = lines(ROUTES_IPV4).filter_map(|line| route_ipv4(&line));
-    ipv4.chain(lines(ROUTES_IPV6).filter_map(|line| route_ipv6(&line)))
-}
-
-fn route_ipv4(line: &str) -> Option<HostRoute> {
-    let fields: Vec<&str> = line.split_whitespace().take(8).collect();
-    let [interface, destination, _, flags, _, _, _, mask] = fields[..] else { return None };
-    let address = |text| Some(IpAddr::from(u32::from_str_radix(text, 16).ok()?.to_ne_bytes()));
-    host_route(interface, IpNet::with_netmask(address(destination)?, address(mask)?).ok()?, flags)
-}
-
-fn route_ipv6(line: &str) -> Option<HostRoute> {
-    let fields: Vec<&str> = line.split_whitespace().collect();
-    let [destination, length, _, _, _, _, _, _, flags, interface] = fields[..] else { return None };
-    let address = Ipv6Addr::from(u128::from_str_radix(destination, 16).ok()?);
-    host_route(
-        interface,
-        IpNet::new(address.into(), u8::from_str_radix(length, 16).ok()?).ok()?,
-        flags,
-    )
-}
-
-fn host_route(interface: &str, prefix: IpNet, flags: &str) -> Option<HostRoute> {
-    // A reject route has a placeholder instead of an interface.
-    let interface = (!["lo", "*"].contains(&interface)).then(|| interface.to_owned());
-    let is_on_link = interface.is_some() && u32::from_str_radix(flags, 16).ok()? & RTF_GATEWAY == 0;
-    Some(HostRoute { interface, prefix, is_on_link })
 }
 
 /// Returns true if this machine has a default route that does not go through `ifname`.

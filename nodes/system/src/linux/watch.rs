@@ -15,9 +15,9 @@ const DEBOUNCE: Duration = Duration::from_millis(300);
 /// no netlink.
 const POLL_INTERVAL: Duration = Duration::from_secs(30);
 /// Multicast groups of rtnetlink(7): links, IPv4 and IPv6 addresses.
-const ADDRESSES: u32 = 0x1 | 0x10 | 0x100;
+pub(super) const ADDRESSES: u32 = 0x1 | 0x10 | 0x100;
 /// Multicast groups for routes and rules.
-const ROUTES: u32 = 0x40 | 0x80 | 0x400 | 0x4_0000;
+pub(super) const ROUTES: u32 = 0x40 | 0x80 | 0x400 | 0x4_0000;
 
 /// A subscription to the kernel's network notifications.
 pub struct Watch {
@@ -30,7 +30,7 @@ pub struct Watch {
 
 impl Watch {
     fn of(groups: u32) -> Self {
-        let socket = subscribe(groups).inspect_err(
+        let socket = subscribe(groups).and_then(readable).inspect_err(
             |error| tracing::debug!(%error, "rtnetlink is unavailable; falling back to polling"),
         );
         Self { socket: socket.ok(), due: Instant::now() + POLL_INTERVAL, changed: false }
@@ -59,11 +59,11 @@ impl NetworkWatch for Watch {
     }
 }
 
-fn subscribe(groups: u32) -> io::Result<AsyncFd<OwnedFd>> {
+pub(super) fn subscribe(groups: u32) -> io::Result<OwnedFd> {
     let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
     let socket = rustix::net::socket_with(AddressFamily::NETLINK, SocketType::RAW, flags, None)?;
     rustix::net::bind(&socket, &netlink::SocketAddrNetlink::new(0, groups))?;
-    readable(socket)
+    Ok(socket)
 }
 
 /// Waits for a message and discards all queued ones. The caller rereads the state from the system.

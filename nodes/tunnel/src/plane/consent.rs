@@ -30,6 +30,12 @@ impl Plane {
         self.peers_write().consent = consent;
     }
 
+    /// Call this between receiving a batch and checking it, so that no packet reaches a network that the machine has just joined.
+    pub(super) fn refresh_own_networks(&self) {
+        let closed = self.peers().consent.closed.clone();
+        closed.iter().for_each(|it| it.own.refresh());
+    }
+
     /// The latest first.
     pub fn lock_drops(&self) -> Vec<LockDrop> {
         self.lock_drops.lock().clone()

@@ -113,6 +113,7 @@ impl Plane {
 
     /// Decrypts the received datagrams and delivers them.
     fn deliver_packets(&self, inbox: &mut Inbox, gro_batch: &mut GroBatch) {
+        self.refresh_own_networks();
         let mut decrypted = self.open(inbox);
         match &self.output {
             Output::Device(device) => {

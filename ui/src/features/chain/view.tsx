@@ -54,11 +54,12 @@ export function NodeChain(props: ChainProps) {
 function Verdict({ chain: { passes, summary, links } }: { chain: Chain }) {
   // No controller knows whether a program listens.
   const isKnown = links.every(({ kind, state }) => kind === "program" || state === "ok");
+  const isBroken = links.some(({ state }) => state === "broken");
   return (
     <p className="mt-3 flex items-start gap-2">
       <StateMark tone={passes ? (isKnown ? "ok" : "none") : "bad"} className="mt-0.75" />
       <span className="min-w-0 wrap-anywhere">
-        {passes ? (
+        {!isBroken ? (
           <span>{summary}.</span>
         ) : (
           <>

@@ -2,7 +2,7 @@
 //! The warning is reported as long as it applies; otherwise the controller would fail back to a
 //! broken router.
 
-use super::{Forwarded, Forwarder, Forwarding};
+use super::{Forwarded, Forwarder, Forwarding, check_ipv6_forwarding};
 use cvlan_link::local::Warning;
 use cvlan_system::packet_filter::PacketFilter;
 use std::time::{Duration, Instant};
@@ -59,6 +59,7 @@ impl Forwarder {
             let single = Forwarding { networks: vec![lost.forwarded], ..Forwarding::default() };
             let mut reasons = Vec::new();
             self.interfaces(&single, &mut reasons);
+            reasons.extend(check_ipv6_forwarding(&single));
             reasons.extend(self.check_firewall(&single).await);
             let is_first = now == lost.since;
             let rules_before = std::mem::replace(&mut lost.rules, rules.clone());

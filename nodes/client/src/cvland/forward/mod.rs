@@ -357,12 +357,7 @@ impl Forwarder {
             );
             warnings.push(warning("forwarding_off", detail));
         }
-        if desired.families().ipv6 && !is_forwarding(true) {
-            let detail = "IPv6 forwarding is disabled; enable it with sysctl -w \
-                 net.ipv6.conf.all.forwarding=1, after setting accept_ra=2 on any interface that \
-                 relies on router advertisements";
-            warnings.push(warning("forwarding_off", detail.to_owned()));
-        }
+        warnings.extend(check_ipv6_forwarding(desired));
         warnings.extend(self.check_firewall(desired).await);
         warnings
     }
@@ -506,6 +501,15 @@ fn format_networks(networks: impl Iterator<Item = IpNet>) -> String {
 
 fn warning(code: &str, detail: String) -> Warning {
     Warning { code: code.to_owned(), detail, ..Warning::default() }
+}
+
+fn check_ipv6_forwarding(desired: &Forwarding) -> Option<Warning> {
+    let detail = "IPv6 forwarding is disabled; enable it with sysctl -w \
+         net.ipv6.conf.all.forwarding=1, after setting accept_ra=2 on any interface that \
+         relies on router advertisements";
+    let networks = desired.networks.iter().map(|it| it.network).filter(|it| it.addr().is_ipv6());
+    (desired.families().ipv6 && !is_forwarding(true))
+        .then(|| unreachable_warning("forwarding_off", detail.to_owned(), networks))
 }
 
 /// Builds the warnings about silent subnets, one per remedy.

@@ -203,7 +203,13 @@ impl SshRedirect {
                 let map = self.map.read();
                 let mut sources = find_sources(&map, &Access::read(&rules, now_ms));
                 if let Some(lock) = &*self.map_changed.borrow() {
-                    sources.retain(|peer| peer.addresses.iter().any(|it| lock.is_remote(*it)));
+                    sources.retain(|peer| {
+                        find_voucher(&map, peer).is_some_and(|carrier| {
+                            peer.addresses
+                                .iter()
+                                .any(|it| lock.is_address_of(&carrier.public_key, *it))
+                        })
+                    });
                 }
                 state.sources = sources.len();
                 let sharing = sources.iter().filter(|source| !must_vouch(&map, source));

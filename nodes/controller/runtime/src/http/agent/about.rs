@@ -100,6 +100,8 @@ fn sanitize_lock(report: &v1::LockReport) -> v1::LockReport {
     };
     let limits = report.limits.as_ref().map(|limits| v1::AddressLimits {
         ipv4_only: ids(&limits.ipv4_only),
+        ipv4_exits: ids(&limits.ipv4_exits),
+        ipv6_exits: ids(&limits.ipv6_exits),
         routed: prefixes(&limits.routed),
         routed_count: limits.routed_count.max(limits.routed.len() as u32),
         closed_networks: prefixes(&limits.closed_networks),

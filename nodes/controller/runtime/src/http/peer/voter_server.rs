@@ -9,6 +9,7 @@
 //!  TreeHeadRequest        this member votes? ─► the root of its own log at that size, signed
 //!  VRouterAlive           from a voter? ─► this member leads? ─► its VRouterMemory
 //!  IdentityProbe          from any member ─► is the node's stream here alive?
+//!  LockReport             from any member ─► the last report on the node's stream here
 //!  AppStatuses            from any member ─► waits for a change of the soft state of apps
 //!  AppProbe               from any member ─► has this member a change, a client that waits for a login, or a stalled log?
 //!  ObservationsAfter      from a voter? ─► waits for a change of the flows and logins
@@ -173,6 +174,12 @@ impl RequestHandler<'_> {
                     None => Holder::Absent,
                 };
                 Ok(VoterAnswer { body: vec![holder as u8], ..VoterAnswer::default() })
+            }
+            Some(Kind::LockReport(node)) => {
+                let app = self.routers.borrow().as_ref().map(|routers| routers.app.clone());
+                let report = app.and_then(|app| app.streams.lock_report(node.parse().ok()?));
+                let body = report.map(|it| prost::Message::encode_length_delimited_to_vec(&*it));
+                Ok(VoterAnswer { body: body.unwrap_or_default(), ..VoterAnswer::default() })
             }
             Some(Kind::WebhookPosition(request)) => {
                 Ok(self.webhook_position(peer, &request).await?)

@@ -2,7 +2,7 @@
 //! to them.
 
 use crate::service::policy::View;
-use crate::service::policy::chain::link::{LinkStatus, broken, ok, unknown};
+use crate::service::policy::chain::link::{LinkStatus, broken, doubtful, ok, unknown};
 use cvlan_core::id::{CvlanId, NodeId};
 use cvlan_core::node::Node;
 use cvlan_core::policy::selector::{Selector, Term};
@@ -159,8 +159,16 @@ impl Addresses<'_> {
             Some((&**tenant.nodes.get(id)?, route.to_proto(tenant).fault))
         });
         let chosen = sender.details.exit();
-        let (exit, fault) = exits.min_by_key(|(exit, fault)| {
-            (Some(exit.id) != chosen, !open_exits.contains(&exit.id), fault.is_some())
+        let exits = Vec::from_iter(exits);
+        // A sender with both families also needs the exit node's other default route.
+        let any_fault = |exit: &Node| {
+            let mut routes =
+                exits.iter().filter(|(it, _)| it.id == exit.id && sender.ipv6.is_some());
+            routes.find_map(|(_, fault)| fault.as_ref())
+        };
+        let (exit, fault) = exits.iter().cloned().min_by_key(|(exit, fault)| {
+            let health = (fault.is_some(), any_fault(exit).is_some());
+            (Some(exit.id) != chosen, !open_exits.contains(&exit.id), health)
         })?;
         let (from, via) = (&sender.name, &exit.name);
         if !sender.has_client() && chosen != Some(exit.id) {
@@ -172,20 +180,24 @@ impl Addresses<'_> {
                 }
             }));
         }
-        let network = match fault {
-            Some(fault) => broken(
+        let network = match (fault, any_fault(exit)) {
+            (Some(fault), _) => broken(
                 format!(
                     "the exit node {via} cannot reach {name}: {}",
                     fault.code.replace('_', " ")
                 ),
                 fault.detail,
             ),
-            None if chosen.is_some() => ok(format!("{name} is behind the exit node {via}")),
-            None if sender.is_app() => unknown(format!(
+            (None, Some(fault)) => doubtful(
+                format!("the exit node {via} forwards only one address family"),
+                &fault.detail,
+            ),
+            _ if chosen.is_some() => ok(format!("{name} is behind the exit node {via}")),
+            _ if sender.is_app() => unknown(format!(
                 "{name} is behind the exit node {via}, if {from} uses it; select it in the \
                  Tailscale app on {from}"
             )),
-            None => unknown(format!(
+            _ => unknown(format!(
                 "{name} is behind the exit node {via}, if {from} uses it; to select it, run \
                  `cvlancli exit {via}` on {from}"
             )),

@@ -1,14 +1,25 @@
-//! The limits that root has set at either end. Only the controller that a machine is connected to knows their details.
+//! The limits that root has set at either end. Only the controller that a machine is connected to has their details,
+//! so the other controllers ask it.
 
 use crate::service::policy::chain::end::End;
 use crate::service::policy::chain::link::{LinkStatus, broken, doubtful};
 use cvlan_core::fault::LOCK_MISMATCH;
 use cvlan_core::node::Node;
 use cvlan_core::state::TenantState;
+use cvlan_proto::v1::voter_question::Kind;
 use cvlan_proto::v1::{AddressLimits, LockReport};
 use cvlan_runtime::service::App;
 use ipnet::IpNet;
+use prost::Message;
 use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::runtime::Handle;
+use tokio::time::timeout;
+
+const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
+/// A list of [`AddressLimits`] with this length may be truncated.
+const LIST_MAX: usize = 64;
 
 pub(super) struct LockCheck<'a> {
     /// `None` in the past.
@@ -28,12 +39,25 @@ enum Verdict {
 }
 
 impl LockCheck<'_> {
+    /// Blocks the thread while it asks another controller.
+    fn fetch_report(&self, node: &Node) -> Option<Arc<LockReport>> {
+        let app = self.live?;
+        app.streams.lock_report(node.id).or_else(|| {
+            let presence = self.tenant.presence.get(&node.id);
+            let member = presence.filter(|it| it.online && it.member != app.member)?.member;
+            let request = app.peers.voters.request_member(member, Kind::LockReport(node.id.text()));
+            let response = Handle::current().block_on(timeout(REPORT_TIMEOUT, request)).ok()??;
+            LockReport::decode_length_delimited(&*response.body).ok().map(Arc::new)
+        })
+    }
+
     /// Amends the link of a node that is otherwise healthy.
     pub(super) fn amend(&self, link: LinkStatus, node: &Node, far: &End<'_>) -> LinkStatus {
         let report = self.live.and_then(|app| app.streams.lock_report(node.id));
         let is_locked = report.as_ref().map_or(self.tenant.is_locked(node.id), |it| it.locked);
         let applies = !link.is_broken() && is_locked;
         let Some(peer) = far.node.filter(|peer| applies && peer.id != node.id) else { return link };
+        let report = report.or_else(|| self.fetch_report(node));
         let name = &node.name;
         let other = &peer.name;
 
@@ -43,7 +67,7 @@ impl LockCheck<'_> {
                 "this controller does not know whether it admits {other}"
             )),
             Some(false) => Verdict::Refuses(format!("does not admit {other}")),
-            Some(true) if far.network.is_some() => check_subnet(limits, peer, far),
+            Some(true) if far.network.is_some() => self.check_network(limits, peer, far),
             Some(true) => self.check_ipv6(limits, peer),
         };
         let remedy = format!(
@@ -69,7 +93,8 @@ impl LockCheck<'_> {
     /// Returns a link if the destination is, or may be, in a network of its exit node, which then does not forward to it.
     pub(super) fn check_exit(&self, destination: &End<'_>) -> Option<LinkStatus> {
         let works = destination.network.as_ref().is_some_and(|it| !it.is_broken());
-        let exit = destination.node.filter(|_| works && destination.prefix.is_none())?;
+        let exit =
+            destination.node.filter(|it| works && !it.is_app() && destination.prefix.is_none())?;
         let via = &exit.name;
         let own = exit.endpoints.iter().filter_map(|it| it.parse::<SocketAddr>().ok());
         let own = Vec::from_iter(own.map(|it| IpNet::from(it.ip())));
@@ -77,8 +102,8 @@ impl LockCheck<'_> {
             destination.asked.iter().any(|it| network.contains(it) && !own.contains(it))
         };
 
-        let report = self.live.and_then(|app| app.streams.lock_report(exit.id));
-        let Some(limits) = report.as_ref().and_then(|it| it.limits.as_ref()) else {
+        let report = self.fetch_report(exit);
+        let Some(report) = report else {
             own.iter().filter_map(largest_site).find(is_asked)?;
             return Some(doubtful(
                 format!(
@@ -87,7 +112,13 @@ impl LockCheck<'_> {
                 format!("`cvlancli status` on {via} lists them"),
             ));
         };
-        let network = parse(&limits.closed_networks).find(is_asked)?;
+        // Older agents close no network.
+        let closed = &report.limits.as_ref()?.closed_networks;
+        let Some(network) = parse(closed).find(is_asked) else {
+            let text = format!("the exit node {via} has more own networks than it can report");
+            return (closed.len() >= LIST_MAX && !destination.asked.is_empty())
+                .then(|| doubtful(text, format!("check `ip route show table all` on {via}")));
+        };
         Some(broken(
             format!("the exit node {via} does not forward to its own network {network}"),
             format!("add a subnet route: `cvlanctl route add {network} --via {via}`"),
@@ -96,13 +127,13 @@ impl LockCheck<'_> {
 
     fn check_ipv6(&self, limits: Option<&AddressLimits>, peer: &Node) -> Verdict {
         let other = &peer.name;
-        match (self.is_ipv6, limits.map(|it| it.ipv4_only.contains(&peer.id.text()))) {
+        match (self.is_ipv6, limits.and_then(|it| lists(&it.ipv4_only, peer))) {
             _ if peer.ipv6.is_none() => Verdict::Admits,
             (Some(false), _) | (_, Some(false)) => Verdict::Admits,
             (Some(true), Some(true)) => Verdict::Refuses(format!("admits {other} only over IPv4")),
             (None, Some(true)) => Verdict::MayRefuse(format!("admits {other} only over IPv4")),
             (_, None) => Verdict::MayRefuse(format!(
-                "its agent is too old to report whether it admits {other} over IPv6"
+                "its agent does not report whether it admits {other} over IPv6"
             )),
         }
     }
@@ -112,24 +143,59 @@ impl LockCheck<'_> {
         if report.admitted.contains(&id) {
             return Some(true);
         }
-        // In a large CVLAN, typically only the refused nodes are truncated.
-        let is_among_omitted = self.are_peers
-            && report.admitted.len() == report.admitted_count as usize
-            && report.refused.len() < report.refused_count as usize;
-        (is_among_omitted || report.refused.contains(&id)).then_some(false)
+        if report.refused.contains(&id) {
+            return Some(false);
+        }
+        // A peer that neither list names is in the truncated one.
+        let omits_admitted = report.admitted.len() < report.admitted_count as usize;
+        let omits_refused = report.refused.len() < report.refused_count as usize;
+        (self.are_peers && omits_admitted != omits_refused).then_some(omits_admitted)
+    }
+
+    /// The addresses behind an admitted subnet router or exit node.
+    fn check_network(
+        &self,
+        limits: Option<&AddressLimits>,
+        router: &Node,
+        far: &End<'_>,
+    ) -> Verdict {
+        let is_listed = limits.and_then(|limits| match far.prefix {
+            Some(route) => lists_subnet(limits, route, &far.asked),
+            None if self.is_ipv6 == Some(true) => lists(&limits.ipv6_exits, router),
+            None => lists(&limits.ipv4_exits, router),
+        });
+        let other = &router.name;
+        match is_listed {
+            // The file may lack the machine's own IPv6 address.
+            Some(true) => self.check_ipv6(limits, router),
+            Some(false) => {
+                Verdict::Refuses(format!("its lock file omits the addresses behind {other}"))
+            }
+            None => Verdict::MayRefuse(format!(
+                "its lock file must also list the addresses behind {other}"
+            )),
+        }
     }
 }
 
-/// The addresses behind an admitted subnet router or exit node.
-fn check_subnet(limits: Option<&AddressLimits>, router: &Node, far: &End<'_>) -> Verdict {
-    let other = &router.name;
-    let complete = limits.filter(|it| it.routed.len() == it.routed_count as usize);
-    let is_asked =
-        |routed: IpNet| far.asked.iter().any(|it| it.contains(&routed) || routed.contains(it));
-    if far.prefix.is_some() && complete.is_some_and(|it| !parse(&it.routed).any(is_asked)) {
-        return Verdict::Refuses(format!("its lock file omits the addresses behind {other}"));
+/// Returns `None` if the node may be in the truncated part.
+fn lists(ids: &[String], node: &Node) -> Option<bool> {
+    let is_listed = ids.contains(&node.id.text());
+    (is_listed || ids.len() < LIST_MAX).then_some(is_listed)
+}
+
+/// Returns `None` if the report confirms only a part of the requested addresses in the route.
+fn lists_subnet(limits: &AddressLimits, route: IpNet, asked: &[IpNet]) -> Option<bool> {
+    let intersect =
+        |a: IpNet, b: IpNet| a.contains(&b).then_some(b).or(b.contains(&a).then_some(a));
+    let asked = Vec::from_iter(asked.iter().filter_map(|it| intersect(*it, route)));
+    // A wider prefix belongs to another route.
+    let routed = IpNet::aggregate(&parse(&limits.routed).filter(|it| route.contains(it)).collect());
+    if asked.iter().all(|part| routed.iter().any(|it| it.contains(part))) {
+        return Some(true);
     }
-    Verdict::MayRefuse(format!("its lock file must also list the addresses behind {other}"))
+    let has_part = asked.iter().any(|part| routed.iter().any(|it| intersect(*it, *part).is_some()));
+    (!has_part && limits.routed.len() == limits.routed_count as usize).then_some(false)
 }
 
 fn parse(prefixes: &[String]) -> impl Iterator<Item = IpNet> {

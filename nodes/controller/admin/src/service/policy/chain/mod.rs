@@ -90,7 +90,9 @@ pub fn get(cx: &CallContext) -> Reply<v1::Chain> {
     };
     let are_peers = rules.as_ref().is_some_and(|link| !link.is_broken());
     let literal = ["to", "from"].iter().find_map(|end| params.get(end)?.parse::<IpAddr>().ok());
-    let is_ipv6 = literal.or(destination.address).or(source.address).map(|it| it.is_ipv6());
+    let public = destination.asked.first().map(ipnet::IpNet::addr);
+    let is_ipv6 =
+        literal.or(destination.address).or(source.address).or(public).map(|it| it.is_ipv6());
     let locks = LockCheck { live, tenant, are_peers, is_ipv6 };
     let check_end = |node: &Node, far: &End<'_>| {
         let link = locks.amend(check_node(state, tenant, node), node, far);
@@ -113,10 +115,12 @@ pub fn get(cx: &CallContext) -> Reply<v1::Chain> {
         ("network", locks.check_exit(&destination).or(destination.network)),
         ("program", Some(ssh.unwrap_or_else(|| program(display_name(&to)).with_remedy(settings)))),
     ];
-    let passes = !links.iter().any(|(_, found)| found.as_ref().is_some_and(LinkStatus::is_broken));
+    let is_intact =
+        !links.iter().any(|(_, found)| found.as_ref().is_some_and(LinkStatus::is_broken));
     let doubt = links.iter().find_map(|(_, found)| found.as_ref()?.doubt());
+    let passes = is_intact && doubt.is_none();
     let (one, other, ports) = (from.name(), display_name(&to), ports(&explained.asked));
-    let summary = match (passes, doubt) {
+    let summary = match (is_intact, doubt) {
         (true, Some(doubt)) => format!("{one} might not reach {other}{ports}: {doubt}"),
         (true, None) => format!("{one} can reach {other}{ports}, as far as the controller knows"),
         (false, _) => format!("{one} cannot reach {other}{ports}"),
