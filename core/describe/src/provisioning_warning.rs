@@ -43,20 +43,29 @@ pub fn unreplaced_keys(state: &State, now_ms: u64) -> impl Iterator<Item = &ApiK
     })
 }
 
-/// A key that can do everything, such as Terraform's, does not replace a key that was created for provisioning.
 fn has_stopped(state: &State, provider: &Provider, now_ms: u64) -> bool {
-    let lacks_key = lapsed_key(state, provider, now_ms).is_some()
-        || keys_of(state, provider).all(|key| key.has_expired(now_ms));
-    lacks_key
+    dedicated_keys(state, provider).all(|key| key.has_expired(now_ms))
         && !provider.manual_provisioning
         && state.provider_users(provider).any(|user| !user.disabled && is_from_directory(user))
 }
 
 /// The last of the keys that were created for provisioning, if all of them have expired.
 fn lapsed_key<'a>(state: &'a State, provider: &'a Provider, now_ms: u64) -> Option<&'a ApiKey> {
-    let dedicated =
-        keys_of(state, provider).filter(|key| !key.scopes.allows(Permission::NetworkWrite));
-    dedicated.max_by_key(|key| key.expires_ms).filter(|key| key.has_expired(now_ms))
+    dedicated_keys(state, provider)
+        .max_by_key(|key| key.expires_ms)
+        .filter(|key| key.has_expired(now_ms))
+}
+
+/// The keys that were created for provisioning. A key that can do everything, such as Terraform's, does not show that
+/// the directory has a credential.
+fn dedicated_keys<'a>(
+    state: &'a State,
+    provider: &'a Provider,
+) -> impl Iterator<Item = &'a ApiKey> {
+    let scope = format!("provision:{}", provider.name);
+    keys_of(state, provider).filter(move |key| {
+        key.scopes.texts().contains(&scope) || !key.scopes.allows(Permission::NetworkWrite)
+    })
 }
 
 /// The keys and trusts that may provision the provider's users, including expired ones.
@@ -104,8 +113,8 @@ fn of_provider(provider: &Provider) -> v1::AccessWarning {
         id: provider.id.text(),
         name: name.to_string(),
         detail: format!(
-            "provider {name} has no valid API key or trust for provisioning, so users who leave \
-             keep their access; create a key with `--scope provision:{name}`. If you offboard users \
+            "provider {name} has no valid API key or trust that is scoped to provisioning, so users who leave \
+             may keep their access; create a key with `--scope provision:{name}`. If you offboard users \
              yourself, run `cvlanctl provider update {name} --manual-provisioning`"
         ),
     }

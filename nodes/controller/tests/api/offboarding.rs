@@ -277,7 +277,7 @@ async fn a_warning_lasts_until_provisioning_works_or_is_manual() {
     assert_eq!(after_200_days().await, "");
 
     admin.delete(&format!("{KEYS}/next")).await.expect(204);
-    assert_eq!(after_200_days().await, "", "the key without scopes may be the directory's");
+    assert_eq!(after_200_days().await, "provisioning_stopped corp", "despite Terraform's key");
     admin.delete(&format!("{KEYS}/terraform")).await.expect(204);
     admin.post("/tenants/acme/providers", provider("other")).await.expect(201);
     add_key("other", Some("provision:other")).await;
