@@ -108,10 +108,20 @@ impl StepCa {
     /// Signs a certificate for this URI and key with step-ca's intermediate, bypassing the
     /// controller.
     pub fn sign(&self, uri: &str, key: &KeyPair) -> String {
+        self.sign_with(CertificateParams::default(), uri, key)
+    }
+
+    pub fn sign_expired(&self, uri: &str, key: &KeyPair) -> String {
+        let mut params = CertificateParams::default();
+        params.not_before = rcgen::date_time_ymd(2020, 1, 1);
+        params.not_after = rcgen::date_time_ymd(2020, 4, 1);
+        self.sign_with(params, uri, key)
+    }
+
+    fn sign_with(&self, mut params: CertificateParams, uri: &str, key: &KeyPair) -> String {
         let read = |name: &str| std::fs::read_to_string(self.dir.join(name)).unwrap();
         let intermediate = KeyPair::from_pem(&read("middle.key")).unwrap();
         let issuer = Issuer::from_ca_cert_pem(&read("middle.pem"), intermediate).unwrap();
-        let mut params = CertificateParams::default();
         params.subject_alt_names = vec![SanType::URI(uri.try_into().unwrap())];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
         let leaf = params.signed_by(key, &issuer).unwrap();

@@ -11,6 +11,15 @@ outage() { # DAYS
   pass_days 1
   eventually log_in_as_admin
 }
+restore_controller() {
+  cvlanctl cluster backup --to saved.cvbackup
+  stop controller-1
+  mv data-1 former
+  cvlan-api restore --from saved.cvbackup --keys former/keys --data-dir data-1
+  rm -r former saved.cvbackup
+  start_controller 1
+  eventually log_in_as_admin
+}
 is_told_to_readmit() { "$@" status >shown || true; grep 'cvlanctl cluster readmit' shown; } # COMMAND…
 
 use_movable_clock
@@ -28,6 +37,13 @@ eventually is_connected web
 eventually is_told_to_readmit cli laptop
 eventually is_told_to_readmit vrouterctl --socket /run/vrouter.sock
 cvlanctl cluster readmit laptop
+
+# A restore keeps both the readmission and the refusals.
+restore_controller
+pass_days 1
+eventually log_in_as_admin
+eventually is_connected laptop
+eventually prints 'vrouter edge is refused' cvlanctl status
 cvlanctl cluster readmit edge
 
 outage 400

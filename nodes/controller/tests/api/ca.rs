@@ -153,6 +153,42 @@ async fn an_unknown_issuer_needs_the_registered_key() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_renewal_tells_a_stranger_nothing_about_an_id() {
+    let controller = Controller::new().await;
+    let admin = controller.admin().await;
+    admin.acme().await;
+    let node = Machine::new("a").register(&controller, &admin.token(1).await).await;
+    let vrouter = admin.vrouter("edge").await;
+    let stranger = Machine::new("stranger");
+    let responses = async || {
+        let mut responses = Vec::new();
+        for (path, uri, genuine) in [
+            ("/client/renew", format!("node:{}", node.node_id), &node.certificate),
+            ("/vrouter/renew", format!("vrouter:{}", vrouter.id), &vrouter.certificate),
+        ] {
+            let mut params = rcgen::CertificateParams::default();
+            params.subject_alt_names = vec![rcgen::SanType::URI(uri.try_into().unwrap())];
+            for certificate in [genuine, &params.self_signed(&stranger.key).unwrap().pem()] {
+                let body = stranger.renewal(certificate).to_string();
+                let response = controller.send_to_agent_listener(Method::POST, path, body).await;
+                responses.push((
+                    response.status,
+                    response.code(),
+                    response.json()["detail"].take(),
+                ));
+            }
+        }
+        responses
+    };
+    let while_active = responses().await;
+    admin.patch("/tenants/acme/nodes/a", json!({"status": "disabled"})).await.expect(200);
+    assert_eq!(responses().await, while_active);
+    admin.delete("/tenants/acme/nodes/a").await.expect(204);
+    admin.delete("/vrouters/edge").await.expect(204);
+    assert_eq!(responses().await, while_active);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_long_expired_certificate_is_renewed_unless_the_vrouter_was_removed() {
     let controller = Controller::new().await;
     let vrouter = controller.admin().await.vrouter("edge").await;

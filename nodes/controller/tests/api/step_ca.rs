@@ -154,6 +154,21 @@ async fn step_ca_issues_machine_and_gateway_certificates() {
     let url = controller.url("/");
     assert!(http_client(controller.running.ca_pem()).get(url).send().await.is_ok());
 
+    // A machine and a gateway return years after step-ca's certificates have expired.
+    let expired = ca.sign_expired(&format!("node:{}", text(&response, "nodeId")), &new.key);
+    let refused = new.sync(&controller, &expired).await.err().unwrap();
+    assert!(refused.contains("certificate_expired"), "{refused}");
+    let next = new.renew(&controller, &expired).await;
+    assert_eq!(issued(&next.certificate).0, OUTSIDE);
+    assert!(connects(&controller, &new, &next.certificate, &next.ca_chain).await);
+    let expired = ca.sign_expired(&format!("vrouter:{}", gateway.id), &gateway.key);
+    let request = rcgen::CertificateParams::default().serialize_request(&gateway.key).unwrap();
+    let body = json!({"certificate": expired, "csr": request.pem().unwrap()}).to_string();
+    let renew = || controller.send_to_agent_listener(Method::POST, "/vrouter/renew", body.clone());
+    assert_eq!(issued(&text(&renew().await.expect(200).json(), "certificate")).0, OUTSIDE);
+    controller.admin().await.delete("/vrouters/edge").await.expect(204);
+    renew().await.problem(401, "vrouter_removed");
+
     // A certificate that names a machine proves nothing without that machine's key.
     let stranger = Machine::new("stranger");
     let forged = ca.sign(&format!("node:{}", text(&response, "nodeId")), &stranger.key);

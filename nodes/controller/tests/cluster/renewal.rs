@@ -26,6 +26,14 @@ async fn add_learner(cluster: &mut Cluster) {
     cluster.until_readiness(1, 200, "ready").await;
 }
 
+async fn await_level_12(cluster: &Cluster) {
+    until("the level rises", async || {
+        let levels = levels(cluster).await;
+        if levels.iter().all(|it| *it >= 12) { Ok(()) } else { Err(format!("{levels:?}")) }
+    })
+    .await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_learner_returns_with_its_key_until_it_is_removed() {
     let mut cluster = Cluster::bootstrap(&[]).await;
@@ -92,14 +100,39 @@ async fn a_machine_that_was_refused_before_the_upgrade_needs_a_readmission() {
 
     cluster.members[0].restart(&[]).await;
     add_learner(&mut cluster).await;
-    until("the level rises", async || {
-        let levels = levels(&cluster).await;
-        if levels.iter().all(|it| *it >= 12) { Ok(()) } else { Err(format!("{levels:?}")) }
-    })
-    .await;
+    await_level_12(&cluster).await;
     check(&cluster, 401).await;
 
     cluster.post(1, "/cluster/readmit", json!({})).await.problem(400, "name_invalid");
     cluster.post(1, "/cluster/readmit", json!({"name": "laptop"})).await.expect(204);
     check(&cluster, 200).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn both_sides_name_a_refused_learner_until_it_is_readmitted() {
+    let mut cluster = Cluster::bootstrap(&["--play-level", "11"]).await;
+    add_learner(&mut cluster).await;
+    cluster.members[0].restart(&[]).await;
+    await_level_12(&cluster).await;
+    cluster.members[1].kill();
+    let keys = Keys::open(&cluster.members[1].dir).unwrap();
+    let id = keys.identity().unwrap().unwrap().member;
+    let signer = signer_of(&cluster.members[0]);
+    let expired = signer.member(id, &own_key(&keys).unwrap(), days_ago(500)).unwrap();
+    certificate_write(&keys, &expired).unwrap();
+
+    let learner = &cluster.members[1];
+    let output = Member::command(&learner.dir, learner.ports, None).output().unwrap();
+    let error = String::from_utf8_lossy(&output.stderr);
+    assert!(error.contains("cvlanctl cluster readmit"), "{error}");
+    let is_named = async |cluster: &Cluster| {
+        let status = cluster.get(0, "/cluster").await.expect(200).body;
+        status["warnings"].to_string().contains("controller m2 is refused")
+    };
+    assert!(is_named(&cluster).await);
+
+    cluster.post(0, "/cluster/readmit", json!({"name": "m2"})).await.expect(204);
+    assert!(!is_named(&cluster).await);
+    cluster.members[1].start_again();
+    cluster.post(1, "/tenants", json!({"slug": "acme"})).await.expect(201);
 }

@@ -16,6 +16,7 @@ use crate::cluster::agent_liveness::Liveness;
 use crate::cluster::applied_changes::AppliedChanges;
 use crate::cluster::fanout::{Fanout, Turn, Urgency};
 use crate::cluster::vrouters::Vrouters;
+use crate::security::refused_renewals::RefusedRenewals;
 use cvlan_core::State;
 use cvlan_core::id::{CvlanId, MemberId, NodeId, TenantId};
 use cvlan_core::presence;
@@ -114,6 +115,8 @@ struct Inner {
 
 /// The stream registry.
 pub struct Streams {
+    /// The agents and learners that cannot connect until they are readmitted.
+    pub refused_renewals: RefusedRenewals,
     inner: Mutex<Inner>,
     online: AtomicUsize,
     /// Its task starts with the first stream. Until then, events need no lookups.
@@ -135,6 +138,7 @@ pub struct Streams {
 impl Default for Streams {
     fn default() -> Self {
         Self {
+            refused_renewals: RefusedRenewals::default(),
             inner: Mutex::default(),
             online: AtomicUsize::new(0),
             dispatcher: OnceLock::new(),

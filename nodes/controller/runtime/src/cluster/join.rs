@@ -25,6 +25,7 @@ use crate::security::identity::{
 };
 use crate::security::key_files::{Identity, Keys};
 use crate::security::pin::joiner_config;
+use crate::security::refused_renewals::RefusedRenewals;
 use cvlan_core::id::{CommandId, Epoch, MemberId};
 use cvlan_core::member::{MemberCommand, join_token_parse, secret_hash};
 use cvlan_core::rejection::Rejection;
@@ -324,24 +325,25 @@ impl VerifiedResponse<'_> {
 pub async fn serve(
     log: &Log,
     cluster_keys: &ClusterKeyStore,
+    refused: &RefusedRenewals,
     mut stream: impl AsyncRead + AsyncWrite + Unpin,
     source: IpAddr,
 ) -> io::Result<()> {
     let request: JoinRequest =
         timeout(REQUEST_TIMEOUT, read_message(&mut stream, MESSAGE_MAX)).await??;
     let member = request.member_id;
-    let response = match timeout(RESPONSE_TIMEOUT, admit(log, cluster_keys, request, source)).await
-    {
-        Ok(Ok(response)) => {
-            tracing::info!(member, %source, "a cluster member joined through this controller");
-            response
-        }
-        Ok(Err(problem)) => rejection_response(problem.code, &problem.detail),
-        Err(_) => rejection_response(
-            "no_leader",
-            "the cluster did not commit the join in time; try again",
-        ),
-    };
+    let response =
+        match timeout(RESPONSE_TIMEOUT, admit(log, cluster_keys, refused, request, source)).await {
+            Ok(Ok(response)) => {
+                tracing::info!(member, %source, "a cluster member joined through this controller");
+                response
+            }
+            Ok(Err(problem)) => rejection_response(problem.code, &problem.detail),
+            Err(_) => rejection_response(
+                "no_leader",
+                "the cluster did not commit the join in time; try again",
+            ),
+        };
     if !response.refused.is_empty() {
         tracing::warn!(
             member,
@@ -362,6 +364,7 @@ pub(super) fn rejection_response(code: &str, detail: &str) -> JoinResponse {
 async fn admit(
     log: &Log,
     cluster_keys: &ClusterKeyStore,
+    refused: &RefusedRenewals,
     request: JoinRequest,
     source: IpAddr,
 ) -> Result<JoinResponse, Problem> {
@@ -370,7 +373,7 @@ async fn admit(
     let csr = Csr::read(&pem::encode("CERTIFICATE REQUEST", &request.csr))?;
     let id = MemberId(request.member_id);
     if let Some(last) = &request.certificate {
-        return member_renewal::issue(log, cluster_keys, id, &csr, last).await;
+        return member_renewal::issue(log, cluster_keys, refused, id, &csr, last).await;
     }
     let command = MemberCommand::Join {
         id,

@@ -15,6 +15,7 @@ use crate::security::identity::{CertificateStatus, check_certificate, load_certi
 use crate::security::key_files::Keys;
 use crate::security::pin::joiner_config;
 use crate::security::readmission::check_readmitted;
+use crate::security::refused_renewals::{RefusedRenewal, RefusedRenewals};
 use cvlan_core::crypto::readmission::{Applicant, RELEASED_GRACE_MS};
 use cvlan_core::id::MemberId;
 use cvlan_proto::v1::{JoinRequest, JoinResponse};
@@ -73,6 +74,7 @@ pub async fn renew_if_expired(
 pub(super) async fn issue(
     log: &Log,
     cluster_keys: &ClusterKeyStore,
+    refused: &RefusedRenewals,
     id: MemberId,
     csr: &Csr,
     last: &[u8],
@@ -91,10 +93,10 @@ pub(super) async fn issue(
     let own = member_read(last).filter(|it| is_genuine && it.key_sha256 == csr.key_sha256);
     // Version 0.5 gave a cluster member no week of grace.
     let expiry_ms = own.map_or(0, |it| it.not_after_ms.saturating_sub(RELEASED_GRACE_MS));
-    check_readmitted(
-        &head.state,
-        &Applicant { id: id.uuid(), created_ms: joined.joined_ms, expiry_ms },
-    )
-    .inspect_err(|problem| tracing::warn!("refused the learner {id}: {}", problem.detail))?;
+    let applicant = Applicant { id: id.uuid(), created_ms: joined.joined_ms, expiry_ms };
+    check_readmitted(&head.state, &applicant).inspect_err(|problem| {
+        refused.add(RefusedRenewal { applicant, key: Some(csr.key_sha256) });
+        tracing::warn!("refused the learner {id}: {}", problem.detail);
+    })?;
     build_response(log, cluster_keys, id, csr)
 }

@@ -12,4 +12,5 @@ pub mod oidc;
 pub mod pin;
 pub mod public_address;
 pub mod readmission;
+pub mod refused_renewals;
 pub mod tickets;

@@ -135,7 +135,7 @@ pub fn warnings(app: &App) -> Vec<String> {
         provisioning_warnings(state, TenantId::default(), now_ms()).into_iter().map(|it| it.detail);
     detected
         .chain(logged)
-        .chain(app.refusals.renewals.warnings(state))
+        .chain(app.streams.refused_renewals.warnings(state))
         .chain(global)
         .map(|message| errno_strip(&message))
         .collect()

@@ -175,7 +175,7 @@ async fn dispatch(
     handshake_permit: OwnedSemaphorePermit,
 ) -> io::Result<()> {
     let denied = |what: &str| io::Error::new(io::ErrorKind::PermissionDenied, what);
-    let PeerContext { log, cluster_keys, transport, .. } = &shared.context;
+    let PeerContext { log, cluster_keys, transport, streams, .. } = &shared.context;
     let source = address_key(shared.trusted_proxies.connection_client(&mut tcp, address).await?);
     let address_slot = shared.sources.try_acquire(source, HANDSHAKES_PER_ADDRESS);
     let address_slot = address_slot
@@ -186,7 +186,7 @@ async fn dispatch(
             let _own = shared.joiners.try_acquire(source, JOINS_PER_ADDRESS).ok_or_else(full)?;
             let _permit = shared.joining.try_acquire().map_err(|_| full())?;
             drop((handshake_permit, address_slot));
-            join::serve(log, cluster_keys, stream, source).await
+            join::serve(log, cluster_keys, &streams.refused_renewals, stream, source).await
         }
         Accepted::Rebuilder(peer, stream) => {
             let permit = shared.rebuilding.try_acquire();

@@ -11,7 +11,6 @@ pub mod partition;
 pub mod presence;
 pub mod probe;
 pub mod refusals;
-pub mod refused_renewals;
 pub mod register;
 pub mod relay_view;
 pub mod route;

@@ -4,7 +4,6 @@
 //! A tenant sees a rejection only if it signed the token, so outsiders cannot flood its list.
 //! Outsiders can cause refused token exchanges, which therefore have a limit of their own.
 
-use crate::service::agents::refused_renewals::RefusedRenewals;
 use crate::service::{App, Output};
 use cvlan_core::auth::access::{Permission, permit};
 use cvlan_core::id::TenantId;
@@ -31,7 +30,6 @@ pub struct Refusals {
     entries: Mutex<VecDeque<(TenantId, v1::Refusal)>>,
     /// The latest rejection that concerns the apps of all tenants. It names no client.
     for_apps: Mutex<Option<(Instant, v1::Refusal)>>,
-    pub renewals: RefusedRenewals,
 }
 
 impl Refusals {

@@ -11,7 +11,7 @@ use crate::security::ca::{Csr, key_sha256_of, vrouter_read};
 use crate::service::app::creator;
 use crate::service::app::read_time::ReadTime;
 use crate::service::maintenance::certificates::ca;
-use crate::service::maintenance::certificates::node::expired;
+use crate::service::maintenance::certificates::node::{expired, proves_identity};
 use crate::service::maintenance::certificates::readmission;
 use crate::service::maintenance::certificates::step_ca::{Holder, issue};
 use crate::service::{App, Output};
@@ -128,6 +128,11 @@ fn invalid(why: &str) -> Problem {
     Problem::unauthorized("certificate_invalid", detail)
 }
 
+fn removed() -> Problem {
+    let detail = "this vrouter was removed; run `cvlanctl vrouter add` to let it join again";
+    Problem::unauthorized("vrouter_removed", detail)
+}
+
 /// Returns the vrouter that holds this DER certificate. TLS has verified the issuer.
 pub async fn authenticate_vrouter(app: &App, der: &[u8]) -> Result<Arc<VRouter>, Problem> {
     let peer = vrouter_read(der).ok_or_else(|| invalid(NOT_OF_VROUTER))?;
@@ -148,11 +153,7 @@ async fn named_vrouter(app: &App, id: VRouterId, der: &[u8]) -> Result<Arc<VRout
         None => {
             // This error stops a vrouter, so never return it based on possibly stale state.
             app.linearize().await?;
-            found(&app.log.head().state).ok_or_else(|| {
-                let detail =
-                    "this vrouter was removed; run `cvlanctl vrouter add` to let it join again";
-                Problem::unauthorized("vrouter_removed", detail)
-            })?
+            found(&app.log.head().state).ok_or_else(removed)?
         }
     };
     let joined = vrouter.joined.as_ref().map(|joined| joined.key_sha256);
@@ -171,8 +172,13 @@ pub async fn renew(app: &App, body: &v1::RenewRequest) -> Result<v1::RenewRespon
     let der = CertificateDer::from_pem_slice(body.certificate.as_bytes());
     let der = der.map_err(|_| invalid(NOT_OF_VROUTER))?;
     let peer = vrouter_read(&der).ok_or_else(|| invalid(NOT_OF_VROUTER))?;
-    let vrouter = named_vrouter(app, peer.vrouter, &der).await?;
     let csr = Csr::read(&body.csr)?;
+    let registered =
+        |state: &State| Some(state.vrouters.get(&peer.vrouter)?.joined.as_ref()?.key_sha256);
+    if !proves_identity(app, &der, &csr, registered).await? {
+        return Err(removed());
+    }
+    let vrouter = named_vrouter(app, peer.vrouter, &der).await?;
     if vrouter.joined.as_ref().is_none_or(|joined| joined.key_sha256 != csr.key_sha256) {
         let detail = "the certificate request does not match the key that this vrouter joined with";
         return Err(Problem::unauthorized("csr_other_key", detail));

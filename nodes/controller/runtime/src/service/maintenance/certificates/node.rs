@@ -1,7 +1,7 @@
 //! Identifies the node behind a certificate, and renews node certificates.
 //!
 //! ```text
-//!  the certificate names a node ─► it exists, and is enabled? ─► CSR: of the node's key? ─► renewed
+//!  CSR: of the certificate's key? ─► the node has or had that key? ─► it exists, is enabled, and has the key? ─► renewed
 //! ```
 //! The key in the log is the machine's identity, and the CSR proves that key. The certificate's dates and issuer do not
 //! decide a renewal. It is in the request body, so a member without the cluster keys can forward the request unchanged.
@@ -114,6 +114,28 @@ pub fn enrolled_key(node: &Node) -> Option<[u8; 32]> {
     node.enrolment.as_ref().map(|enrolment| enrolment.csr_key_hash)
 }
 
+/// Returns true if the sender of a renewal has the `registered` key, or that of a genuine certificate.
+///
+/// Any sender can sign a certificate that names an id. The caller must answer such a stranger as if the id did not
+/// exist. That reveals nothing, and is also the right answer for a removed agent whose issuer is unknown.
+pub async fn proves_identity(
+    app: &App,
+    der: &[u8],
+    csr: &Csr,
+    registered: impl Fn(&State) -> Option<[u8; 32]>,
+) -> Result<bool, Problem> {
+    if key_sha256_of(der) != Some(csr.key_sha256) {
+        let detail = "the certificate request is not for the certificate's key";
+        return Err(Problem::unauthorized("csr_other_key", detail));
+    }
+    let is_registered = || registered(&app.log.head().state) == Some(csr.key_sha256);
+    if is_registered() || app.security.machine_cas.ever_signed(der) {
+        return Ok(true);
+    }
+    app.linearize().await?;
+    Ok(is_registered())
+}
+
 /// Renews a machine's certificate. Nothing is written unless the machine has learned a new CA,
 /// because the log already maps the key to its node. Before anything sets `certs_valid_from_ms`,
 /// add a linearizable read here. Otherwise a partitioned voter could sign a certificate that starts
@@ -123,8 +145,12 @@ pub async fn renew(app: &App, body: &v1::RenewRequest) -> Result<v1::RenewRespon
     let der = CertificateDer::from_pem_slice(body.certificate.as_bytes())
         .map_err(|_| invalid(NOT_OF_NODE))?;
     let peer = peer_read(&der).ok_or_else(|| invalid(NOT_OF_NODE))?;
-    let node = named_node(app, &peer, &der).await?.node;
     let csr = Csr::read(&body.csr)?;
+    let registered = |state: &State| enrolled_key(state.node_find(peer.node)?.1);
+    if !proves_identity(app, &der, &csr, registered).await? {
+        return Err(Refusal::Deleted.into());
+    }
+    let node = named_node(app, &peer, &der).await?.node;
     let enrolment =
         node.enrolment.as_ref().filter(|e| e.csr_key_hash == csr.key_sha256).ok_or_else(|| {
             let detail =

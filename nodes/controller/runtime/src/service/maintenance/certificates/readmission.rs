@@ -4,8 +4,8 @@ use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
 use crate::security::ca::{NODE_LIFETIME_MS, VROUTER_LIFETIME_MS, expiry_ms_of, key_sha256_of};
 use crate::security::readmission::check_readmitted;
+use crate::security::refused_renewals::RefusedRenewal;
 use crate::service::App;
-use crate::service::agents::refused_renewals::RefusedRenewal;
 use cvlan_core::crypto::readmission::Applicant;
 use cvlan_core::id::NodeId;
 use cvlan_core::node::Node;
@@ -48,7 +48,7 @@ fn check(app: &App, applicant: Applicant, name: &str, der: &[u8]) -> Result<(), 
     let state = &app.log.head().state;
     let Err(problem) = check_readmitted(state, &applicant) else { return Ok(()) };
     // The agent retries every few seconds.
-    if app.refusals.renewals.add(RefusedRenewal { applicant, key: key_sha256_of(der) }) {
+    if app.streams.refused_renewals.add(RefusedRenewal { applicant, key: key_sha256_of(der) }) {
         tracing::warn!(name, "refused a machine or vrouter: {}", problem.detail);
         if let Some(tenant) = state.node_tenant(NodeId(applicant.id)) {
             let refusal = v1::Refusal {

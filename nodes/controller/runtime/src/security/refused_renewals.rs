@@ -1,4 +1,4 @@
-//! The machines and vrouters that have asked this member for a certificate, and wait for a readmission.
+//! The machines, vrouters and learners that have asked this member for a certificate, and wait for a readmission.
 //!
 //! An entry lasts as long as its cause. After a restart, the agents' retries add the entries again.
 
@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use uuid::Uuid;
 
-/// Maximum number of machines and vrouters that get a warning of their own.
+/// Maximum number of applicants that get a warning of their own.
 const NAMED_MAX: usize = 10;
 
 /// Only the holder of a registered key from before the upgrade can add an entry, which bounds the map.
@@ -37,7 +37,9 @@ impl RefusedRenewals {
         let mut warnings: Vec<_> = all.by_ref().take(NAMED_MAX).collect();
         let more = all.count();
         warnings.extend((more > 0).then(|| {
-            format!("more machines or vrouters wait for `cvlanctl cluster readmit`: {more}")
+            format!(
+                "more machines, vrouters or learners wait for `cvlanctl cluster readmit`: {more}"
+            )
         }));
         warnings
     }
@@ -47,14 +49,16 @@ impl RefusedRenewal {
     /// `None` if the applicant was disabled, removed or replaced. An online node was refused only for an old copy of its state.
     fn warning(&self, state: &State) -> Option<String> {
         let id = self.applicant.id;
-        let (subject, verb) = match state.vrouters.get(&VRouterId(id)) {
-            Some(vrouter) => {
+        let learner = state.members.values().find(|member| member.id.uuid() == id);
+        let (subject, verb) = match (learner, state.vrouters.get(&VRouterId(id))) {
+            (Some(learner), _) => (format!("controller {}", learner.name), "remove"),
+            (None, Some(vrouter)) => {
                 if state.vrouter_proto(vrouter).online() {
                     return None;
                 }
                 (format!("vrouter {}", vrouter.name), "remove")
             }
-            None => {
+            (None, None) => {
                 let view = node_view(state, NodeId(id)).ok()?;
                 let key = view.node.enrolment.as_ref().map(|it| it.csr_key_hash);
                 if key != self.key || state.presence(view.node.id).is_some_and(|it| it.online) {
