@@ -182,13 +182,79 @@ fn a_restore_stops_at_a_gap_or_damage_until_the_loss_is_accepted() {
 }
 
 #[test]
-fn a_lost_directory_is_reported_and_filled_again() {
-    let host = Host::start();
+fn a_lost_disk_is_reported_until_it_returns_or_another_is_accepted() {
+    let mut host = Host::start();
     host.sh("mv backups unmounted");
     host.await_status("is gone");
-    host.sh("mkdir backups");
+    host.controller.kill();
+    host.controller.start_again();
+    until_blocking("the backups continue", || host.check());
+    host.await_status("is gone");
+    host.await_metric("cvlan_backup_directory_missing 1");
+
+    host.controller.kill();
+    host.sh("rm -r backups && mv unmounted backups");
+    host.controller.start_again();
+    host.await_backup();
+
+    host.sh("mv backups replaced && mkdir backups");
+    host.await_status("delete the file backup-marker");
+    host.sh("rm data/backup-marker");
     host.change("tenant create acme");
     host.check().unwrap();
+}
+
+#[test]
+fn keys_from_a_writer_with_only_the_public_half_need_trust() {
+    let mut host = Host::start();
+    let flag = host.controller.more.remove(1);
+    let (public, secret) = flag.split_once(':').unwrap();
+    assert!(!host.api(&format!("config check {flag}")).unwrap().contains(secret));
+    host.restart_with(public);
+    host.await_backup();
+    host.controller.kill();
+    assert_has(&host.check().unwrap_err(), "not authenticated");
+    for (flag, is_authentic) in [("accept-loss", true), ("trust-host-files", false)] {
+        host.restore(&format!("--data-dir {flag} --{flag}")).unwrap();
+        let settings = fs::read_to_string(host.at.join(flag).join("settings.yaml")).unwrap();
+        assert_eq!(settings.contains(secret), is_authentic, "{flag}");
+    }
+}
+
+#[test]
+fn a_copy_without_the_rotated_keys_restores_the_events_before_the_rotation() {
+    for key in ["key", "ca"] {
+        let mut host = Host::start();
+        host.change("tenant create first");
+        host.change("tenant create kept");
+        host.sh("ls backups/*/*.keys.age >copied");
+        host.shell.run(&format!("cluster {key} replace --yes")).ok();
+        host.log_in();
+        host.change("tenant create lost");
+        host.controller.kill();
+        host.sh("rm $(ls backups/*/*.keys.age | grep -vFf copied)");
+        assert_has(&host.check().unwrap_err(), "--accept-loss");
+        host.replace("--accept-loss");
+        host.log_in();
+        assert_eq!(host.shell.run("tenant list -o name").ok().out, "first\nkept\n", "{key}");
+    }
+}
+
+#[test]
+fn a_closed_pipe_does_not_interrupt_a_restore() {
+    let host = Host::start();
+    let (_, closed) = std::io::pipe().unwrap();
+    let mut restore = Command::new(binary());
+    restore.args("restore --from backups --recovery-key key --data-dir new".split(' '));
+    assert!(restore.current_dir(&host.at).stdout(closed).status().unwrap().success());
+}
+
+#[test]
+fn the_metric_shows_a_failure_between_full_backups() {
+    let mut host = Host::start();
+    host.await_metric("cvlan_backup_failing 0");
+    host.restart_with(&format!("--backup-host-bundle={}/missing", host.at.display()));
+    host.await_metric("cvlan_backup_failing 1");
 }
 
 #[test]
@@ -271,9 +337,9 @@ fn a_reverted_controller_adds_nothing_to_the_newer_backup() {
     host.restart_with("--backup-every=1");
     host.await_metric("cvlan_backup_failing 1");
     host.await_status("has events that this controller lacks");
-    host.sh("diff -r before backups");
+    host.sh("diff -r -x '*.marker' before backups");
 
-    host.sh("mv backups newer");
+    host.sh("mv backups newer && rm data/backup-marker");
     host.await_backup();
     host.controller.kill();
     host.sh("rm -r backups && mv newer backups");
@@ -343,6 +409,16 @@ fn increments_continue_without_space_for_a_full_backup() {
     host.await_status("the last full backup was not written");
     host.shell.run("tenant create acme").ok();
     host.await_status("lacks 0 events");
+}
+
+#[test]
+fn a_small_backup_needs_little_space() {
+    let mut host = Host::start();
+    let Some(_disk) = SmallDisk::mount(&mut host, &["backups"]) else {
+        return skip("mounting a file system needs root");
+    };
+    host.sh("fallocate -l 126m disk/filler && rm backups/*.cvbackup");
+    until_blocking("a full backup is written", || host.check());
 }
 
 #[test]

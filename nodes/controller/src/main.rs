@@ -1,6 +1,10 @@
 //! `cvlan-api`: runs the controller, or offline commands on its data directory.
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
+// These macros ignore a closed pipe, so that `| head` does not interrupt a command such as `restore`.
+#[macro_use(eprintln, print, println)]
+extern crate anstream;
+
 use anyhow::Context;
 use clap::builder::Resettable;
 use clap::{Arg, CommandFactory, FromArgMatches, Parser, Subcommand};

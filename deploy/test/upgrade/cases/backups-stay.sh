@@ -21,6 +21,12 @@ sed -i '/^CVLAN_BACKUP_DIR=/d' /etc/cvlan/api.env
 systemctl restart cvlan-api
 eventually has_backup share
 
+# A lost directory is reported, and still gets its backups.
+mv share unmounted
+systemctl restart cvlan-api
+eventually has_backup share
+eventually prints 'is gone' cvlanctl status
+
 # Version 0.5.0 had no backups with these settings, although its directory exists.
 rm $drop_in
 systemctl stop cvlan-api

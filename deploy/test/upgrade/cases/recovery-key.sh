@@ -54,3 +54,19 @@ chown -R root $backups
 cvlan-api restore --from $backups --recovery-key /var/lib/cvlan-recovery.key
 grep -qx User=cvlan-api /etc/systemd/system/cvlan-api.service.d/10-user.conf
 prints 'root 600' stat -c '%U %a' /etc/cvlan/backup-host.key
+
+# A host that never had the key is restored only on request. Its later backups are authenticated.
+systemctl stop cvlan-api
+rm -r "${backups:?}"/* /etc/cvlan/backup-host.key
+sed -i '/^CVLAN_BACKUP_RECIPIENT=/s/:.*//' /etc/cvlan/api.env
+cvlan-api backup-host
+systemctl start cvlan-api
+restore() { cvlan-api restore --from $backups --recovery-key /var/lib/cvlan-recovery.key "$@"; }
+eventually restore --check --trust-host-files
+systemctl stop cvlan-api
+rm -r /etc/cvlan /var/lib/custom
+refuses --trust-host-files restore
+[ ! -e /etc/cvlan ]
+restore --trust-host-files
+cvlan-api backup-host
+eventually restore --check

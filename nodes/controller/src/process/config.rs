@@ -150,8 +150,8 @@ settings! {
     backup_every: NonZeroU64, "CVLAN_BACKUP_EVERY", "SECONDS" [value_parser = trimmed::<NonZeroU64>];
     /// Number of backups to keep in --backup-dir [default: 7]
     backup_keep: NonZeroU64, "CVLAN_BACKUP_KEEP", "N" [value_parser = trimmed::<NonZeroU64>];
-    /// Public half of the recovery key. With it, --backup-dir also gets every new event, and the
-    /// encrypted keys and settings; `setup` and `recovery-key` set it
+    /// The recovery key's public half, and a secret that authenticates the backup. With it, --backup-dir also gets
+    /// every new event, and the encrypted keys and settings; `setup` and `recovery-key` set it
     backup_recipient: String, "CVLAN_BACKUP_RECIPIENT", "age1…" [hide_env_values = true];
     /// With --backup-recipient, seconds between two additions of events, at most 20 [default: 20]
     backup_events_every: NonZeroU64, "CVLAN_BACKUP_EVENTS_EVERY", "SECONDS" [value_parser = trimmed::<NonZeroU64>];
@@ -495,6 +495,7 @@ impl Settings {
             // A secret, and consumed once the controller has joined.
             join_token: None,
             force_new_cluster: None,
+            backup_recipient: recovery.as_ref().map(|it| it.recipient.public.to_string()),
             sink: (!sinks.is_empty()).then_some(redacted_sinks),
             views: Some(views.as_ref().map_or_else(|| "sqlite".to_owned(), ToString::to_string)),
             ..effective

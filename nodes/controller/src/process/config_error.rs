@@ -53,8 +53,8 @@ pub enum ConfigError {
     NoBackupDir,
     /// The message omits the value, which may be the private key.
     #[error(
-        "--backup-recipient must be the public half of a recovery key, which starts with age1 \
-         (hint: `cvlan-api recovery-key` creates one)"
+        "--backup-recipient must be the whole recipient of a recovery key, which starts with age1 \
+         (hint: `cvlan-api recovery-key FILE --no-service` prints it)"
     )]
     BackupRecipient,
     #[error("--backup-events-every must be at most {0} seconds")]

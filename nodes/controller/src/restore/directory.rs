@@ -2,11 +2,11 @@
 
 use age::x25519::Identity;
 use anyhow::{Context, bail, ensure};
-use cvlan_admin::service::delivery::backup_dir::bundle::{KEYS_DIR, SecretBundle};
+use cvlan_admin::service::delivery::backup_dir::bundle::{BundleAuthor, KEYS_DIR, SecretBundle};
 use cvlan_admin::service::delivery::backup_dir::layout::{
     BackupWriter, BundleFile, EventFile, WriterFiles, list_names, parse_full,
 };
-use cvlan_runtime::cluster::backup_file::BackupChain;
+use cvlan_runtime::cluster::backup_file::{BackupChain, BackupError};
 use cvlan_runtime::security::key_files::Keys;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -21,7 +21,7 @@ pub type EpochEnds = BTreeMap<String, u64>;
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum BundleTrust {
     AnyWriter,
-    /// Root on a host that was given the recovery key.
+    /// A writer with a secret that is derived from the recovery key.
     Authenticated,
 }
 
@@ -29,13 +29,19 @@ pub struct BackupDirectory {
     path: PathBuf,
     key: Identity,
     accept_loss: bool,
+    trust: BundleTrust,
     writers: BTreeMap<BackupWriter, WriterFiles>,
     /// The writer whose subdirectory the user has named.
     named: Option<BackupWriter>,
 }
 
 impl BackupDirectory {
-    pub fn open(from: &Path, key: Identity, accept_loss: bool) -> anyhow::Result<Self> {
+    pub fn open(
+        from: &Path,
+        key: Identity,
+        accept_loss: bool,
+        trust: BundleTrust,
+    ) -> anyhow::Result<Self> {
         let mut path = from.canonicalize().with_context(|| from.display().to_string())?;
         ensure!(
             path.is_dir(),
@@ -53,7 +59,7 @@ impl BackupDirectory {
             let files = WriterFiles::list(&path, &writer).with_context(shown)?;
             writers.insert(writer, files);
         }
-        Ok(Self { path, key, accept_loss, writers, named })
+        Ok(Self { path, key, accept_loss, trust, writers, named })
     }
 
     /// Adds this directory's epochs to the `known` ones.
@@ -130,7 +136,7 @@ impl BackupDirectory {
 
     /// Clocks can be wrong, so only a controller's own record orders the epochs.
     fn superseded_by(&self, files: &WriterFiles) -> Option<EpochEnds> {
-        let unpacked = self.decrypt(files.keys.last()?, BundleTrust::AnyWriter).ok()?;
+        let unpacked = self.decrypt(files.keys.last()?, BundleAuthor::Controller).ok()?;
         let keys = Keys::of(&unpacked.path().join(KEYS_DIR));
         let mut epochs: EpochEnds = keys.json_read(SUPERSEDED).ok()?.unwrap_or_default();
         let identity = keys.identity().ok()??;
@@ -152,27 +158,43 @@ impl BackupDirectory {
         files
     }
 
-    /// Verifies the newest intact full backup, and the increments after it.
-    pub fn verify_events(&self, writer: &BackupWriter) -> anyhow::Result<BackupChain> {
+    /// The events at which a restore can end, in ascending order.
+    pub fn file_ends(&self, writer: &BackupWriter) -> Vec<u64> {
         let fulls = self.pooled(writer, |files| &files.fulls);
         let increments = self.pooled(writer, |files| &files.increments);
-        let warn = |error| eprintln!("cvlan-api: warning: {error}");
-        let intact = fulls
-            .iter()
+        let ends: BTreeSet<u64> = fulls.iter().chain(&increments).map(|file| file.last).collect();
+        ends.range(fulls.first().map_or(0, |full| full.last)..).copied().collect()
+    }
+
+    /// Verifies the newest intact full backup and the increments after it, of the files up to event `end`.
+    pub fn chain_until(
+        &self,
+        writer: &BackupWriter,
+        end: u64,
+        warn: fn(BackupError),
+    ) -> anyhow::Result<BackupChain> {
+        let files = |kind| self.pooled(writer, kind).into_iter().filter(|file| file.last <= end);
+        let intact = files(|files| &files.fulls)
             .rev()
             .find_map(|full| BackupChain::open(&full.path, Vec::new()).map_err(warn).ok());
         let mut chain = intact.context("the directory has no intact full backup")?;
-        for file in &increments {
+        for file in files(|files| &files.increments) {
             if file.continues(chain.report.events) {
                 chain.extend(&file.path, file.first).unwrap_or_else(warn);
             }
         }
+        Ok(chain)
+    }
 
+    /// Returns the longest chain. Fails if other files prove a loss that the user has not accepted.
+    pub fn verify_events(&self, writer: &BackupWriter) -> anyhow::Result<BackupChain> {
+        let newest = self.file_ends(writer).pop().unwrap_or_default();
+        let warn = |error| eprintln!("cvlan-api: warning: {error}");
+        let chain = self.chain_until(writer, newest, warn)?;
         let reached = chain.report.events;
-        let newest =
-            fulls.iter().chain(&increments).map(|file| file.last).max().unwrap_or_default();
         if reached < newest {
             let first = reached + 1;
+            let increments = self.pooled(writer, |files| &files.increments);
             let resumed = increments.iter().find(|file| file.first > first);
             let last = resumed.map_or(newest, |file| file.first - 1);
             self.permit_loss(
@@ -195,18 +217,18 @@ impl BackupDirectory {
         Ok(chain)
     }
 
-    /// Decrypts the bundle that was current at event `seq` into a temporary directory.
+    /// Decrypts the bundle that was current at event `seq` into a temporary directory. Also returns the bundle's event.
     pub fn open_bundle(
         &self,
         bundles: &[BundleFile],
         seq: u64,
-        trust: BundleTrust,
-    ) -> anyhow::Result<TempDir> {
+        author: BundleAuthor,
+    ) -> anyhow::Result<(TempDir, u64)> {
         let current = bundles.iter().rposition(|file| file.seq <= seq).unwrap_or_default();
         let (older, newer) = bundles.split_at(current);
         for file in newer.iter().chain(older.iter().rev()) {
-            match self.decrypt(file, trust) {
-                Ok(unpacked) => return Ok(unpacked),
+            match self.decrypt(file, author) {
+                Ok(unpacked) => return Ok((unpacked, file.seq)),
                 Err(error) => self.permit_loss(
                     &format!("{}: {error}", file.path.display()),
                     "--accept-loss tries the file's other versions",
@@ -216,12 +238,12 @@ impl BackupDirectory {
         bail!("none of these files can be used with this recovery key")
     }
 
-    fn decrypt(&self, file: &BundleFile, trust: BundleTrust) -> anyhow::Result<TempDir> {
+    fn decrypt(&self, file: &BundleFile, author: BundleAuthor) -> anyhow::Result<TempDir> {
         let mut bundle = SecretBundle::decrypt(&std::fs::read(&file.path)?, &self.key)?;
         ensure!(
-            trust == BundleTrust::AnyWriter || bundle.verify(&self.key)?,
-            "the file is not authenticated, and may be forged; if its host had only the key's \
-             public half, inspect the file and pass --trust-host-files"
+            bundle.verify(&self.key, author)? || self.trust == BundleTrust::AnyWriter,
+            "the file is not authenticated, and may be forged; if its host never had the \
+             recovery key, inspect the file and pass --trust-host-files"
         );
         let dir = tempfile::tempdir()?;
         bundle.unpack(dir.path())?;

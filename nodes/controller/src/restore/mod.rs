@@ -5,11 +5,15 @@ mod report;
 
 use crate::data_owner::{DataOwner, reject_symlinks};
 use crate::offline::verifiers;
-use crate::setup::host_bundle::{SavedHost, store_secret};
+use crate::setup::host_bundle::SavedHost;
+use crate::setup::recovery::adopt_restored_key;
 use crate::{lost_revocations, recovery_key};
-use anyhow::{Context, anyhow, ensure};
+use anyhow::{Context, anyhow, bail, ensure};
 use clap::Args;
-use cvlan_admin::service::delivery::backup_dir::bundle::{KEYS_DIR, SETTINGS_FILE, VOTERS_FILE};
+use cvlan_admin::service::delivery::backup_dir::bundle::{
+    BundleAuthor, KEYS_DIR, SETTINGS_FILE, VOTERS_FILE,
+};
+use cvlan_admin::service::delivery::backup_dir::layout::BackupWriter;
 use cvlan_controller::process::config::{Options, Settings};
 use cvlan_core::log::export::check_majority;
 use cvlan_core::log::note::Note;
@@ -18,8 +22,12 @@ use cvlan_runtime::cluster::backup_file::BackupChain;
 use cvlan_runtime::cluster::restore::{RestoreError, Restored, restore_backup, restore_chain};
 use cvlan_runtime::security::key_files::Keys;
 use directory::{BackupDirectory, BundleTrust, SUPERSEDED};
+use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+
+const PREFIX_HINT: &str =
+    "if this copy lacks the newest .keys.age, --accept-loss restores the events before that file";
 
 #[derive(Args)]
 pub struct Restore {
@@ -38,7 +46,7 @@ pub struct Restore {
     /// Restore as much as possible although files are missing or damaged
     #[arg(long, conflicts_with = "keys")]
     accept_loss: bool,
-    /// Install the backup's /etc/cvlan and gateway although they are not authenticated
+    /// Use the lost host's keys, settings and gateway although they are not authenticated
     #[arg(long, conflicts_with = "keys")]
     trust_host_files: bool,
     /// File with the voters' public keys, from `cvlanctl log keys -o name`. The backup must be signed by a
@@ -103,11 +111,17 @@ impl Restore {
         as_service: bool,
     ) -> anyhow::Result<()> {
         let key = recovery_key::read(key)?;
-        let directory = BackupDirectory::open(&self.from, key.clone(), self.accept_loss)?;
+        let trust =
+            if self.trust_host_files { BundleTrust::AnyWriter } else { BundleTrust::Authenticated };
+        let directory = BackupDirectory::open(&self.from, key.clone(), self.accept_loss, trust)?;
         let (writer, files) = directory.select()?;
         let mut chain = directory.verify_events(writer)?;
-        let secrets =
-            directory.open_bundle(&files.keys, chain.report.events, BundleTrust::AnyWriter)?;
+        let (secrets, keys_seq) =
+            directory.open_bundle(&files.keys, chain.report.events, BundleAuthor::Controller)?;
+        if self.accept_loss {
+            let events = keys_seq..=chain.report.events;
+            chain = self.longest_prefix(&directory, writer, secrets.path(), events).await?;
+        }
         self.check_signatures(&mut chain, secrets.path())?;
         let saved_settings = secrets.path().join(SETTINGS_FILE);
         let store = options.log_store.or(Settings::read_file(&saved_settings)?.log_store);
@@ -116,11 +130,10 @@ impl Restore {
             !as_service || !files.hosts.is_empty(),
             "this backup has no settings of a systemd service (hint: with --data-dir, only the controller's data is restored or checked)"
         );
-        let trust =
-            if self.trust_host_files { BundleTrust::AnyWriter } else { BundleTrust::Authenticated };
-        let host_dir =
-            as_service.then(|| directory.open_bundle(&files.hosts, u64::MAX, trust)).transpose()?;
-        let host = host_dir.as_ref().map(|dir| SavedHost::open(dir.path())).transpose()?;
+        let host_dir = as_service
+            .then(|| directory.open_bundle(&files.hosts, u64::MAX, BundleAuthor::Root))
+            .transpose()?;
+        let host = host_dir.as_ref().map(|(dir, _)| SavedHost::open(dir.path())).transpose()?;
         let service = host.as_ref().filter(|_| !self.check).map(SavedHost::install).transpose()?;
         let data = service.as_ref().map_or(data, |service| service.data_dir());
 
@@ -128,7 +141,10 @@ impl Restore {
             let keys = secrets.path().join(KEYS_DIR);
             let superseded =
                 directory.epoch_ends(Keys::of(&keys).json_read(SUPERSEDED)?.unwrap_or_default());
-            let restored = restore_chain(chain, &keys, data, store).await.map_err(with_hint)?;
+            let restored = match restore_chain(chain, &keys, data, store).await {
+                Err(RestoreError::KeyMismatch(why)) => bail!("{why} (hint: {PREFIX_HINT})"),
+                restored => restored.map_err(with_hint)?,
+            };
             Keys::open(data)?.json_write(SUPERSEDED, &superseded)?;
             std::fs::copy(&saved_settings, data.join(SETTINGS_FILE)).context(SETTINGS_FILE)?;
             Ok(restored)
@@ -139,7 +155,7 @@ impl Restore {
             None => println!("host        neither /etc/cvlan nor a gateway is restored"),
         }
         if let Some((host, service)) = host.zip(service.as_ref()) {
-            store_secret(&key)?;
+            adopt_restored_key(&key, service)?;
             host.start(service)?;
         } else if !self.check {
             println!(
@@ -150,12 +166,59 @@ impl Restore {
         Ok(())
     }
 
+    /// Returns the longest chain that `secrets` can restore. They fit from the first of the `events` until the next
+    /// change of a key or the voters, which a bisection finds.
+    async fn longest_prefix(
+        &self,
+        directory: &BackupDirectory,
+        writer: &BackupWriter,
+        secrets: &Path,
+        events: RangeInclusive<u64>,
+    ) -> anyhow::Result<BackupChain> {
+        let chain_until = |end| directory.chain_until(writer, end, drop);
+        let (first, reached) = events.into_inner();
+        let mut ends = directory.file_ends(writer);
+        ends.retain(|end| *end <= reached);
+        let mut low = ends.partition_point(|end| *end <= first).saturating_sub(1);
+        let mut high = ends.len();
+        // Usually the whole chain fits. If nothing fits, the restore of the whole chain reports why.
+        let mut probe = high.saturating_sub(1);
+        let mut best = reached;
+        while let Some(&end) = ends.get(probe).filter(|_| low < high) {
+            if self.fits(chain_until(end)?, secrets).await? {
+                (best, low) = (end, probe + 1);
+            } else {
+                high = probe;
+            }
+            probe = low.midpoint(high);
+        }
+        let chain = chain_until(best)?;
+        if best < reached {
+            eprintln!(
+                "cvlan-api: warning: the keys for the newest events are missing, so the restore ends at event {} of {reached}",
+                chain.report.events
+            );
+        }
+        Ok(chain)
+    }
+
+    async fn fits(&self, mut chain: BackupChain, secrets: &Path) -> anyhow::Result<bool> {
+        if self.check_signatures(&mut chain, secrets).is_err() {
+            return Ok(false);
+        }
+        let rehearsal = tempfile::tempdir()?;
+        match restore_chain(chain, &secrets.join(KEYS_DIR), rehearsal.path(), None).await {
+            Err(RestoreError::KeyMismatch(_)) => Ok(false),
+            restored => restored.map(|_| true).map_err(with_hint),
+        }
+    }
+
     /// The last file's signed root covers all earlier events.
     fn check_signatures(&self, chain: &mut BackupChain, secrets: &Path) -> anyhow::Result<()> {
         let voters = self.voters.clone().unwrap_or_else(|| secrets.join(VOTERS_FILE));
         let note = Note::parse(chain.report.header.note.as_bytes())?;
         let signers = check_majority(&note, &verifiers(Some(&voters))?).map_err(|why| {
-            anyhow!("{why} (hint: if the voters have changed, restore a member that was a voter until the end, or pass --voters)")
+            anyhow!("{why} (hint: if the voters have changed, restore a member that was a voter until the end, or pass --voters; {PREFIX_HINT})")
         })?;
         chain.report.signers = Some(signers);
         Ok(())

@@ -14,8 +14,12 @@ use crate::setup::settings::{BACKUPS, JOIN_TOKENS, RECIPIENT, ServiceSettings};
 use crate::setup::vrouter::{self, LocalVRouter};
 use age::x25519::{Identity, Recipient};
 use anyhow::{Context, ensure};
-use cvlan_admin::service::delivery::backup_dir::bundle::{SecretBundle, host_secret};
-use cvlan_admin::service::delivery::backup_dir::layout::{BackupWriter, list_names, parse_full};
+use cvlan_admin::service::delivery::backup_dir::bundle::{
+    BackupRecipient, BundleAuthor, SecretBundle,
+};
+use cvlan_admin::service::delivery::backup_dir::layout::{
+    BackupWriter, MARKER, list_names, parse_full,
+};
 use cvlan_runtime::security::key_files::{Keys, file_write};
 use rustix::fs::Mode;
 use std::fs::{self, File};
@@ -37,7 +41,8 @@ const GATEWAY: &str = "gateway";
 
 pub fn store_secret(key: &Identity) -> anyhow::Result<()> {
     fs::create_dir_all(SETTINGS_DIR).context(SETTINGS_DIR)?;
-    file_write(Path::new(SETTINGS_DIR), SECRET, host_secret(key)?.as_bytes(), 0o600).context(SECRET)
+    file_write(Path::new(SETTINGS_DIR), SECRET, BundleAuthor::Root.secret(key)?.as_bytes(), 0o600)
+        .context(SECRET)
 }
 
 pub fn has_secret() -> bool {
@@ -47,7 +52,7 @@ pub fn has_secret() -> bool {
 /// `cvlan-api backup-host`
 pub fn save() -> anyhow::Result<()> {
     let variables = EnvFile::read(SETTINGS)?.unwrap_or_default();
-    let recipient = variables.get(RECIPIENT).and_then(|text| text.parse::<Recipient>().ok());
+    let recipient = variables.get(RECIPIENT).and_then(|text| text.parse::<BackupRecipient>().ok());
     let recipient = recipient.with_context(|| format!("{SETTINGS} has no valid {RECIPIENT}"))?;
 
     let local = LocalVRouter::read()?;
@@ -61,7 +66,7 @@ pub fn save() -> anyhow::Result<()> {
             fs::read(Path::new(SETTINGS_DIR).join(SECRET)).context(SECRET)?.trim_ascii(),
         )?;
     }
-    publish(&bundle, &recipient).context(OUTPUT_DIR)
+    publish(&bundle, &recipient.public).context(OUTPUT_DIR)
 }
 
 /// The file's time tells the controller that the bundle is current.
@@ -176,7 +181,7 @@ impl SavedHost {
 /// Returns false for a directory that other users or programs may rely on, such as /var/backups.
 fn is_copied_backup(dir: &Path) -> bool {
     let is_backup = |name: &String| {
-        let is_leftover = name.ends_with(".part") || name == "lost+found";
+        let is_leftover = name.ends_with(".part") || name.ends_with(MARKER) || name == "lost+found";
         is_leftover || BackupWriter::parse(name).is_some() || parse_full(name).is_some()
     };
     let has_only_backups = list_names(dir).is_ok_and(|names| names.iter().all(is_backup));

@@ -11,6 +11,7 @@ use age::secrecy::ExposeSecret;
 use age::x25519::Identity;
 use anyhow::{Context, ensure};
 use clap::Args;
+use cvlan_admin::service::delivery::backup_dir::bundle::BackupRecipient;
 use std::fs;
 use std::io::Write;
 use std::os::unix::fs::{MetadataExt, chown};
@@ -18,7 +19,7 @@ use std::path::{Path, PathBuf};
 
 const KEY_FILE: &str = "/var/lib/cvlan-recovery.key";
 
-/// Creates the key of new settings, and returns its public half. A script's output may be logged, so only an attended
+/// Creates the key of new settings, and returns its recipient. A script's output may be logged, so only an attended
 /// `setup` shows the key.
 pub fn create_key(is_attended: bool) -> anyhow::Result<String> {
     if !is_attended || Path::new(KEY_FILE).exists() {
@@ -33,10 +34,18 @@ pub fn create_key(is_attended: bool) -> anyhow::Result<String> {
     adopt_key(&key)
 }
 
-/// Lets this host authenticate its files for `key`, and returns the key's public half.
+/// Lets this host authenticate its files for `key`, and returns the value of `--backup-recipient`.
 fn adopt_key(key: &Identity) -> anyhow::Result<String> {
     store_secret(key)?;
-    Ok(key.to_public().to_string())
+    Ok(BackupRecipient::text_of(key)?)
+}
+
+/// Authenticates the backups of a restored host, even if the lost host had only the key's public half.
+pub fn adopt_restored_key(key: &Identity, settings: &ServiceSettings) -> anyhow::Result<()> {
+    if settings.recipient() != Some(&key.to_public().to_string()) {
+        return Ok(());
+    }
+    set_variable(SETTINGS, RECIPIENT, Some(&adopt_key(key)?))
 }
 
 /// Prints what the administrator has to keep for a restore.
@@ -80,7 +89,7 @@ pub struct RecoveryKey {
 impl RecoveryKey {
     pub fn run(&self) -> anyhow::Result<()> {
         if self.no_service {
-            println!("{}", read_or_create(&self.file)?.to_public());
+            println!("{}", BackupRecipient::text_of(&read_or_create(&self.file)?)?);
             return Ok(());
         }
         ensure!(

@@ -130,7 +130,7 @@ fn drop_loader_variables(path: &Path, content: &[u8]) -> Vec<u8> {
 mod tests {
     use super::*;
     use age::x25519::Identity;
-    use cvlan_admin::service::delivery::backup_dir::bundle::host_secret;
+    use cvlan_admin::service::delivery::backup_dir::bundle::BundleAuthor::Root;
 
     #[test]
     fn a_restore_installs_no_links_special_modes_or_loader_variables() {
@@ -164,10 +164,13 @@ mod tests {
         {
             let mut bundle = SecretBundle::default();
             bundle.add("etc/api.env", "A=1");
-            bundle.authenticate(host_secret(writer).unwrap().as_bytes()).unwrap();
+            bundle.authenticate(Root.secret(writer).unwrap().as_bytes()).unwrap();
             bundle.add("etc/api.env", content);
             let file = bundle.encrypt(&key.to_public()).unwrap();
-            assert_eq!(SecretBundle::decrypt(&file, &key).unwrap().verify(&key).unwrap(), wanted);
+            assert_eq!(
+                SecretBundle::decrypt(&file, &key).unwrap().verify(&key, Root).unwrap(),
+                wanted
+            );
         }
     }
 }

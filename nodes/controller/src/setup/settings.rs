@@ -100,7 +100,7 @@ impl ServiceSettings {
 
     /// The public half of the recovery key.
     pub fn recipient(&self) -> Option<&str> {
-        self.variables.get(RECIPIENT)
+        self.variables.get(RECIPIENT)?.split(':').next()
     }
 
     pub fn set_recipient(&mut self, recipient: String) {

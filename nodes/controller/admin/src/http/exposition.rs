@@ -91,7 +91,7 @@ fn gauges(out: &mut MetricWriter, app: &App, head: &Head<State>, raft: &Status) 
     let observations = app.observations.store().ok().and_then(|store| store.bytes().ok());
     out.value("cvlan_observations_bytes", observations.unwrap_or_default());
     out.value("cvlan_observations_failing", u8::from(app.observations.failure().is_some()));
-    out.value("cvlan_backup_failing", u8::from(copies.backup_fails.load(Relaxed)));
+    out.value("cvlan_backup_failing", u8::from(backup_status::is_failing(app)));
     out.value("cvlan_history_export_failing", u8::from(copies.history_export_fails.load(Relaxed)));
     out.value("cvlan_relay_clients", app.metrics.relay.clients.load(Relaxed));
     out.value("cvlan_app_streams", app.app_maps.stream_count());

@@ -24,9 +24,9 @@ metrics! {
     gauge "cvlan_backup_age_seconds" []
         "Time since the newest full backup in `--backup-dir` last contained the whole log.";
     gauge "cvlan_backup_directory_missing" []
-        "1 if `--backup-dir` does not exist.";
+        "1 if `--backup-dir` is gone, or its disk is unmounted or replaced.";
     gauge "cvlan_backup_failing" []
-        "1 if the last full backup to `--backup-dir` failed.";
+        "1 if a write of a full backup, events or keys to `--backup-dir` fails or stalls.";
     gauge "cvlan_backup_interval_seconds" []
         "The value of `--backup-every`. Only with `--backup-dir`.";
     gauge "cvlan_backup_lag_seconds" []

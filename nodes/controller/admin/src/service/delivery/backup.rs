@@ -105,11 +105,6 @@ impl Backup {
         self.to
     }
 
-    /// The size of the base snapshot that is still to be sent.
-    pub fn state_bytes(&self) -> u64 {
-        self.state.len() as u64
-    }
-
     /// Returns the next chunk, or `None` after the last.
     pub async fn chunk(&mut self) -> Result<Option<Bytes>, Problem> {
         if let Some(begin) = self.begin.take() {

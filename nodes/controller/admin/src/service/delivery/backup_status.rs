@@ -1,5 +1,6 @@
 //! Reports how much of the log the backup has. It never touches the backup's disk, which may be stalled.
 
+use crate::service::delivery::backup_dir::marker::MARKER_RECORD;
 use cvlan_core::id::MemberId;
 use cvlan_core::rules::timestamp_ms;
 use cvlan_proto::Message;
@@ -9,6 +10,7 @@ use cvlan_runtime::base::clock::now_ms;
 use cvlan_runtime::service::App;
 use futures_util::future::join_all;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -39,6 +41,13 @@ pub fn status(app: &App) -> BackupStatus {
     BackupStatus { missing_events: app.log.head().seq.0.saturating_sub(status.seq), ..status }
 }
 
+/// Returns true if this member cannot write some part of its own backup.
+pub fn is_failing(app: &App) -> bool {
+    let has_directory = app.copies.backup_interval_s.is_some();
+    app.copies.backup_fails.load(Relaxed)
+        || has_directory && matches!(status(app).state.as_str(), FAILING | STALLED)
+}
+
 fn diagnose(checked: BackupStatus, now_ms: u64) -> BackupStatus {
     let silent_ms = now_ms.saturating_sub(checked.check_time.as_ref().map_or(0, timestamp_ms));
     let dir = format!("{} on member {}", checked.directory, checked.member_id);
@@ -49,7 +58,8 @@ fn diagnose(checked: BackupStatus, now_ms: u64) -> BackupStatus {
         DIRECTORY_MISSING => (
             DIRECTORY_MISSING,
             format!(
-                "the backup directory {dir} is gone; mount it, or create it for the controller's user"
+                "the backup directory {dir} is gone, or was replaced; mount its disk. To accept a new \
+                 directory at that path, delete the file {MARKER_RECORD} in that controller's data directory"
             ),
         ),
         FAILING => (FAILING, format!("the backup to {dir} fails: {}", checked.problem)),

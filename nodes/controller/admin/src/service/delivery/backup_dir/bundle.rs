@@ -5,9 +5,11 @@ use age::x25519::{Identity, Recipient};
 use hmac::{Hmac, Mac};
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
+use std::fmt;
 use std::io::{self, Read, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Component, Path, PathBuf};
+use std::str::FromStr;
 
 /// The entries of a controller's bundle.
 pub const KEYS_DIR: &str = "keys";
@@ -15,6 +17,57 @@ pub const SETTINGS_FILE: &str = "settings.yaml";
 pub const VOTERS_FILE: &str = "voters.keys";
 /// The entry that authenticates all other entries.
 const MAC_FILE: &str = "hmac";
+
+/// The value of `--backup-recipient`: `PUBLIC:SECRET`, or only `PUBLIC`.
+#[derive(Clone, PartialEq, Eq)]
+pub struct BackupRecipient {
+    pub public: Recipient,
+    /// Authenticates the controller's bundles.
+    pub secret: Option<String>,
+}
+
+impl BackupRecipient {
+    pub fn text_of(key: &Identity) -> io::Result<String> {
+        Ok(format!("{}:{}", key.to_public(), BundleAuthor::Controller.secret(key)?))
+    }
+}
+
+impl FromStr for BackupRecipient {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let (public, secret) = text.split_once(':').map_or((text, None), |(a, b)| (a, Some(b)));
+        if secret.is_some_and(|it| hex::decode_to_slice(it, &mut [0; 32]).is_err()) {
+            return Err("the secret is incomplete");
+        }
+        Ok(Self { public: public.parse()?, secret: secret.map(str::to_ascii_lowercase) })
+    }
+}
+
+impl fmt::Debug for BackupRecipient {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}", self.public)
+    }
+}
+
+/// Each author has its own secret, so that a controller cannot forge the files that root installs.
+#[derive(Clone, Copy)]
+pub enum BundleAuthor {
+    Controller,
+    Root,
+}
+
+impl BundleAuthor {
+    /// Derives the secret that authenticates this author's bundles. The secret decrypts nothing.
+    pub fn secret(self, key: &Identity) -> io::Result<String> {
+        let label = match self {
+            Self::Controller => b"cvlan-backup-keys-v1",
+            Self::Root => b"cvlan-backup-host-v1",
+        };
+        let mac = hmac(key.to_string().expose_secret().as_bytes(), label)?;
+        Ok(hex::encode(mac.finalize().into_bytes()))
+    }
+}
 
 /// The content of files, by their relative paths.
 #[derive(Default, PartialEq, Eq)]
@@ -67,10 +120,10 @@ impl SecretBundle {
         Ok(())
     }
 
-    /// Removes the HMAC, and returns true if its writer had the [`host_secret`] of `key`.
-    pub fn verify(&mut self, key: &Identity) -> io::Result<bool> {
+    /// Removes the HMAC, and returns true if `author` has computed it.
+    pub fn verify(&mut self, key: &Identity, author: BundleAuthor) -> io::Result<bool> {
         let tag = self.0.remove(Path::new(MAC_FILE)).unwrap_or_default();
-        Ok(hmac(host_secret(key)?.as_bytes(), &self.archive()?)?.verify_slice(&tag).is_ok())
+        Ok(hmac(author.secret(key)?.as_bytes(), &self.archive()?)?.verify_slice(&tag).is_ok())
     }
 
     /// Accepts only regular files with relative paths, and ignores their owners and modes.
@@ -130,12 +183,6 @@ pub fn short_digest(bytes: &[u8]) -> String {
 /// Returns true if the path cannot leave the directory to which it is joined.
 pub fn is_contained(path: &Path) -> bool {
     path.components().all(|part| matches!(part, Component::Normal(_)))
-}
-
-/// Derives the secret with which root authenticates a host's bundle. The secret decrypts nothing.
-pub fn host_secret(key: &Identity) -> io::Result<String> {
-    let mac = hmac(key.to_string().expose_secret().as_bytes(), b"cvlan-backup-host-v1")?;
-    Ok(hex::encode(mac.finalize().into_bytes()))
 }
 
 fn hmac(secret: &[u8], message: &[u8]) -> io::Result<Hmac<Sha256>> {

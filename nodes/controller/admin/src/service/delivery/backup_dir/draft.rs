@@ -33,10 +33,12 @@ impl DraftFile {
         self.publish()
     }
 
-    /// Writes a backup, and publishes it if `verify` accepts the file.
+    /// Writes a backup, and publishes it if `verify` accepts the file. It stops before it would use the disk's last
+    /// `reserve_bytes`.
     pub async fn write_backup(
         self,
         mut backup: Backup,
+        reserve_bytes: u64,
         verify: fn(&Path) -> io::Result<()>,
     ) -> Result<(), String> {
         if !backup.signed {
@@ -50,7 +52,11 @@ impl DraftFile {
                 backup.chunk().await.map_err(|problem| problem.detail.into_owned())?
             {
                 // Sync each chunk, because one large sync would stall the log's own syncs.
-                file = blocking(move || write_chunk(file, &chunk)).await?;
+                file = blocking(move || {
+                    check_space(&file, chunk.len() as u64, reserve_bytes)?;
+                    write_chunk(file, &chunk)
+                })
+                .await?;
             }
             blocking(move || {
                 file.sync_all()?;
@@ -78,15 +84,20 @@ pub fn remove_drafts(dir: &Path, tag: &str) -> io::Result<()> {
 }
 
 /// A full backup on the file system of the `data` directory must leave room for the log.
-pub fn check_space(dir: &Path, data: &Path, backup_bytes: u64) -> io::Result<()> {
-    let stats = rustix::fs::statvfs(dir)?;
-    let free = stats.f_bavail.saturating_mul(stats.f_frsize);
+pub fn reserve_bytes(dir: &Path, data: &Path) -> io::Result<u64> {
     let is_shared = dir.metadata()?.dev() == data.metadata()?.dev();
-    let needed = backup_bytes + if is_shared { LOG_RESERVE_BYTES } else { 0 };
-    if free < needed {
+    Ok(if is_shared { LOG_RESERVE_BYTES } else { 0 })
+}
+
+fn check_space(file: &File, chunk_bytes: u64, reserve_bytes: u64) -> io::Result<()> {
+    if reserve_bytes == 0 {
+        return Ok(());
+    }
+    let stats = rustix::fs::fstatvfs(file)?;
+    if stats.f_bavail.saturating_mul(stats.f_frsize) < chunk_bytes + reserve_bytes {
         let text = format!(
-            "{} has {free} bytes free, but a backup needs {needed}; free some space on that disk",
-            dir.display()
+            "the backup would leave less than {} MiB for the log; free some space on that disk",
+            reserve_bytes >> 20
         );
         return Err(io::Error::new(io::ErrorKind::StorageFull, text));
     }

@@ -4,20 +4,20 @@
 
 use crate::service::delivery::backup::Backup;
 use crate::service::delivery::backup_dir::bundle::{
-    KEYS_DIR, SETTINGS_FILE, SecretBundle, VOTERS_FILE, short_digest,
+    BackupRecipient, KEYS_DIR, SETTINGS_FILE, SecretBundle, VOTERS_FILE, short_digest,
 };
 use crate::service::delivery::backup_dir::draft::{DraftFile, remove_drafts};
 use crate::service::delivery::backup_dir::layout::{
     BackupWriter, BundleFile, EventFile, HOST, KEYS, WriterFiles, bundle_name, increment_name,
     list_names,
 };
+use crate::service::delivery::backup_dir::marker::check_marker;
 use crate::service::delivery::backup_dir::read_back::{
     ReadBack, is_bundle_intact, verify_increment,
 };
 use crate::service::delivery::backup_status::{
     CONTINUOUS, DIRECTORY_MISSING, FAILING, NONE, SCHEDULED,
 };
-use age::x25519::Recipient;
 use cvlan_core::id::Seq;
 use cvlan_core::log::note::{Note, TreeHead};
 use cvlan_core::rules::timestamp;
@@ -35,10 +35,12 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, UNIX_EPOCH};
 use std::{fs, io};
 use tokio::sync::{Mutex, Notify};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 /// The default and the longest pause between two rounds.
 pub const FOLLOW_INTERVAL: Duration = Duration::from_secs(20);
+/// The marker advances at each start, and then at this interval.
+const MARKER_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 /// How long a shutdown waits for the backup, and how often it polls.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 const SHUTDOWN_POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -48,7 +50,7 @@ const HOST_BUNDLE_AGE_MAX: Duration = Duration::from_secs(300);
 /// The settings of a backup that a recovery key can restore.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Recovery {
-    pub recipient: Recipient,
+    pub recipient: BackupRecipient,
     /// The controller's settings, as YAML.
     pub settings: String,
     /// The encrypted bundle of the files that only root can read.
@@ -60,6 +62,8 @@ pub struct Recovery {
 #[derive(Default)]
 struct RoundMemory {
     read_back: ReadBack,
+    /// When this process last advanced the marker.
+    marked: Option<Instant>,
     /// The newest file that was compared with the log, and whether it matched. The result outlasts a trim of the log.
     compared: Option<(PathBuf, bool)>,
 }
@@ -114,7 +118,13 @@ impl BackupFollower {
         let mut memory = self.memory.lock().await;
         let began_ms = now_ms();
         let mut tip = None;
-        let mut result = self.follow(&mut tip, &mut memory).await;
+        // A backup on the wrong disk is better than none, so the marker changes only the status.
+        let followed = self.follow(&mut tip, &mut memory).await;
+        let mut result = match self.is_recorded_disk(&mut memory).await {
+            Ok(true) => followed,
+            Ok(false) => Ok(DIRECTORY_MISSING),
+            Err(why) => followed.and(Err(format!("cannot update its marker: {why}"))),
+        };
         let mut time = None;
         if let Some(tip) = &tip {
             time = modified_ms(&tip.path).await.ok().map(timestamp);
@@ -134,14 +144,31 @@ impl BackupFollower {
         let problem = result.err().unwrap_or_default();
         let mut published = self.app.copies.backup_status.lock();
         let status = published.get_or_insert_default();
-        if state == FAILING && status.state != FAILING {
-            tracing::error!(directory = status.directory, problem, "the backup is incomplete");
+        if matches!(state, FAILING | DIRECTORY_MISSING) && status.state != state {
+            tracing::error!(
+                directory = status.directory,
+                state,
+                problem,
+                "the backup is incomplete"
+            );
         }
         status.state = state.to_owned();
         status.problem = problem;
         status.seq = tip.map_or(0, |tip| tip.last);
         status.time = time;
         status.check_time = Some(timestamp(now_ms()));
+    }
+
+    async fn is_recorded_disk(&self, memory: &mut RoundMemory) -> Result<bool, String> {
+        let is_due = memory.marked.is_none_or(|time| time.elapsed() >= MARKER_INTERVAL);
+        let dir = self.dir.clone();
+        let data = self.app.site.data.clone();
+        let writer = self.writer();
+        let is_recorded = blocking(move || check_marker(&dir, &data, &writer, is_due)).await?;
+        if is_recorded && is_due {
+            memory.marked = Some(Instant::now());
+        }
+        Ok(is_recorded)
     }
 
     /// Returns the directory's state. It sets `tip` to the file with the newest events, also after an error.
@@ -205,9 +232,12 @@ impl BackupFollower {
             let mut bundle = SecretBundle::read_stable(|| read_keys(&data))?;
             bundle.add(VOTERS_FILE, voters);
             bundle.add(SETTINGS_FILE, settings);
-            let digest = bundle.digest(&recipient)?;
+            if let Some(secret) = &recipient.secret {
+                bundle.authenticate(secret.as_bytes())?;
+            }
+            let digest = bundle.digest(&recipient.public)?;
             let Some(number) = next_number(&saved, &digest) else { return Ok(()) };
-            let content = bundle.encrypt(&recipient)?;
+            let content = bundle.encrypt(&recipient.public)?;
             let digests = format!("{digest}{}", short_digest(&content));
             DraftFile { dir: own, name: bundle_name(number, seq, &digests, KEYS) }.write(&content)
         })
@@ -281,7 +311,7 @@ impl BackupFollower {
         let backup = backup.map_err(|problem| self.handle_log_error(problem))?;
         let name = increment_name(first, last);
         let path = own.join(&name);
-        DraftFile { dir: own, name }.write_backup(backup, verify_increment).await?;
+        DraftFile { dir: own, name }.write_backup(backup, 0, verify_increment).await?;
         Ok(EventFile { path, first, last })
     }
 

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! TIME-EPOCH-mMEMBER-LAST.cvbackup                a full backup
+//! .EPOCH-mMEMBER-NUMBER.marker                    identifies the disk
 //! EPOCH-mMEMBER/FIRST-LAST.cvevents               an increment
 //! EPOCH-mMEMBER/NUMBER-EVENT-DIGEST.keys.age      the controller's keys, from that event on
 //! EPOCH-mMEMBER/NUMBER-EVENT-DIGEST.host.age      the host's settings and its gateway's keys
@@ -13,6 +14,7 @@ use std::{fmt, fs, io};
 
 const FULL: &str = ".cvbackup";
 const INCREMENT: &str = ".cvevents";
+pub const MARKER: &str = ".marker";
 pub const KEYS: &str = ".keys.age";
 pub const HOST: &str = ".host.age";
 

@@ -7,5 +7,6 @@ pub mod bundle;
 mod draft;
 pub mod follower;
 pub mod layout;
+pub(super) mod marker;
 mod read_back;
 pub mod schedule;

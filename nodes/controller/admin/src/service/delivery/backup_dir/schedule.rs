@@ -2,7 +2,7 @@
 
 use crate::service::delivery::backup::Backup;
 use crate::service::delivery::backup_deadline::record_scheduled;
-use crate::service::delivery::backup_dir::draft::{DraftFile, check_space, remove_drafts};
+use crate::service::delivery::backup_dir::draft::{DraftFile, remove_drafts, reserve_bytes};
 use crate::service::delivery::backup_dir::follower::{BackupFollower, Recovery, modified_ms};
 use crate::service::delivery::backup_dir::layout::{WriterFiles, full_name};
 use cvlan_core::id::{Checkpoint, Seq};
@@ -57,7 +57,10 @@ async fn run_full_backups(app: &Arc<App>, schedule: &Schedule, follower: &Backup
         wait = schedule.interval;
         let began_ms = now_ms();
         let head = app.log.head().checkpoint();
-        if !is_needed && last == Some(head) && newest(follower).await.is_some() {
+        if !is_needed
+            && last == Some(head)
+            && newest(follower).await.is_some_and(|(full, _)| full.seq >= head.seq.0)
+        {
             record_scheduled(app, began_ms);
             continue;
         }
@@ -115,16 +118,17 @@ async fn backup_once(
         Backup::begin(app.clone(), 1, None).await.map_err(|problem| problem.detail.into_owned())?;
     // The keys for these events must be in the directory first.
     follower.update().await;
-    let needed_bytes = app.log.status().log_bytes + backup.state_bytes();
     let dir = schedule.dir.clone();
     let data = app.site.data.clone();
-    blocking(move || check_space(&dir, &data, needed_bytes)).await?;
+    let reserve = blocking(move || reserve_bytes(&dir, &data)).await?;
 
     let seq = backup.to();
     let file = full_name(app.log.head().time_ms, &writer, seq);
     let draft = DraftFile { dir: schedule.dir.clone(), name: file.clone() };
     draft
-        .write_backup(backup, |path| check(path, Vec::new()).map(drop).map_err(io::Error::other))
+        .write_backup(backup, reserve, |path| {
+            check(path, Vec::new()).map(drop).map_err(io::Error::other)
+        })
         .await?;
 
     let Schedule { dir, retain, .. } = schedule.clone();
