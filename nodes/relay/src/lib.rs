@@ -36,4 +36,4 @@ mod topology;
 pub use connection::serve;
 pub use framing::{ClientMessage, Framing, Liveness, RelayMessage};
 pub use router::{Controller, Counters, Identity, Relay};
-pub use topology::{OwnMember, RelayLocation, RelayLocations};
+pub use topology::{OwnMember, RelayLocation, RelayLocations, RelayStatus};

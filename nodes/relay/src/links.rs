@@ -3,7 +3,7 @@
 
 use crate::mailbox::Queue;
 use crate::topology::{OwnMember, Topology};
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use cvlan_base::id::CvlanId;
 use cvlan_base::net::relay::{Key, MeshFrame};
 use parking_lot::RwLock;
@@ -33,11 +33,20 @@ pub(crate) struct Links {
     started: Instant,
 }
 
-/// The member and connection that announced a remote client.
+/// An announcement of a remote client.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Source {
+    /// The member whose relay has the client.
     pub member: u64,
+    /// The member that sent the announcement, on `connection`.
+    pub sender: u64,
     pub connection: u64,
+}
+
+impl Source {
+    fn is_direct(&self) -> bool {
+        self.member == self.sender
+    }
 }
 
 impl Links {
@@ -81,16 +90,16 @@ impl Links {
     /// Forwards a packet to another relay. Returns whether it fitted, or `None` if no other relay
     /// is known to have the receiver.
     pub fn forward(&self, (cvlan, to): RelayAddress, from: Key, packet: &Bytes) -> Option<bool> {
-        let member = self.member_of(&(cvlan, to))?;
-        let via = self.topology.read().detour(member);
-        let detoured = via.and_then(|via| {
-            self.send(
-                via,
-                PACKETS_MAX,
-                &MeshFrame::Detour { cvlan, from, to, packet: packet.clone() },
-            )
-        });
-        detoured.or_else(|| self.forward_directly((cvlan, to), from, packet))
+        let source = self.source_of(&(cvlan, to))?;
+        let detour = |via| {
+            let frame = MeshFrame::Detour { cvlan, from, to, packet: packet.clone() };
+            self.send(via, PACKETS_MAX, &frame)
+        };
+        let via = self.topology.read().detour(source.member);
+        // The last choice serves until the probes have measured a detour.
+        via.and_then(detour)
+            .or_else(|| self.forward_directly((cvlan, to), from, packet))
+            .or_else(|| detour(source.sender))
     }
 
     /// Like [`Self::forward`], but never through a third relay.
@@ -111,30 +120,69 @@ impl Links {
         sources.retain(|known| *known != from);
         let position = if is_new { sources.len() } else { 0 };
         sources.insert(position, from);
+        if from.is_direct() {
+            let (cvlan, key) = address;
+            let member = from.member;
+            self.broadcast(&MeshFrame::NeighbourPeerPresent { member, cvlan, key, new: is_new });
+        }
     }
 
-    /// Also withdraws what the member has announced on its earlier connections.
+    /// Also withdraws what the sender has announced on its earlier connections.
     pub fn remove_client(&self, address: RelayAddress, from: Source) {
         let mut clients = self.remote_clients.write();
         let Some(sources) = clients.get_mut(&address) else { return };
-        sources.retain(|known| known.member != from.member || known.connection > from.connection);
+        self.withdraw(address, sources, from.sender, |known| {
+            known.member == from.member && known.connection <= from.connection
+        });
         if sources.is_empty() {
             clients.remove(&address);
         }
     }
 
     pub fn remove_source(&self, from: Source) {
-        self.remote_clients.write().retain(|_, sources| {
-            sources.retain(|known| *known != from);
+        self.remote_clients.write().retain(|address, sources| {
+            self.withdraw(*address, sources, from.sender, |known| {
+                known.connection == from.connection
+            });
             !sources.is_empty()
         });
     }
 
-    pub fn member_of(&self, address: &RelayAddress) -> Option<u64> {
-        self.remote_clients.read().get(address)?.last().map(|from| from.member)
+    /// Removes announcements of `sender`. The caller's lock keeps the frames that are passed on in order.
+    fn withdraw(
+        &self,
+        (cvlan, key): RelayAddress,
+        sources: &mut Vec<Source>,
+        sender: u64,
+        is_withdrawn: impl Fn(&Source) -> bool,
+    ) {
+        let is_at_sender = |known: &Source| known.sender == sender && known.is_direct();
+        let was_at_sender = sources.iter().any(is_at_sender);
+        sources.retain(|known| known.sender != sender || !is_withdrawn(known));
+        if was_at_sender && !sources.iter().any(is_at_sender) {
+            self.broadcast(&MeshFrame::NeighbourPeerGone { member: sender, cvlan, key });
+        }
     }
 
+    /// Lists the clients of the neighbours, for a new connection.
+    pub fn encode_neighbour_clients(&self, out: &mut BytesMut) {
+        for (&(cvlan, key), sources) in self.remote_clients.read().iter() {
+            for &Source { member, .. } in sources.iter().rev().filter(|it| it.is_direct()) {
+                MeshFrame::NeighbourPeerPresent { member, cvlan, key, new: false }.encode(out);
+            }
+        }
+    }
+
+    fn source_of(&self, address: &RelayAddress) -> Option<Source> {
+        self.remote_clients.read().get(address)?.last().copied()
+    }
+
+    pub fn member_of(&self, address: &RelayAddress) -> Option<u64> {
+        self.source_of(address).map(|from| from.member)
+    }
+
+    /// Returns true if the link to this member leads to the client.
     pub fn has(&self, address: &RelayAddress, member: u64) -> bool {
-        self.member_of(address) == Some(member)
+        self.source_of(address).is_some_and(|from| from.member == member || from.sender == member)
     }
 }

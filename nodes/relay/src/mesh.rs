@@ -8,15 +8,15 @@
 //! ```
 //! Each relay has one connection to every other. On it, it announces its own clients and forwards
 //! packets for the other's. Knowledge of a member's clients is discarded when its connection
-//! closes.
+//! closes. A relay also passes its neighbours' announcements on, once, so a detour needs no direct link.
 //!
 //! Each connection also carries probes, whose replies return on the opposite connection. From those,
-//! `topology.rs` selects a detour where the direct link is slower.
+//! `topology.rs` selects a detour where the direct link is slower or silent.
 
-use crate::links::{ANNOUNCEMENTS_MAX, Links, Source};
+use crate::links::{ANNOUNCEMENTS_MAX, Links, RelayAddress, Source};
 use crate::mailbox::Queue;
 use crate::router::Relay;
-use crate::topology::PROBE_INTERVAL_US;
+use crate::topology::{PROBE_INTERVAL_US, RelayStatus};
 use bytes::BytesMut;
 use cvlan_base::net::relay::MeshFrame;
 use std::io;
@@ -28,6 +28,7 @@ use tokio::time::{sleep, timeout};
 
 /// A member whose write blocks for this long is disconnected.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
+const STATUS_INTERVAL: Duration = Duration::from_millis(500);
 const READ_BYTES: usize = 64 << 10;
 
 /// Removes a member's queue when the connection to it closes.
@@ -60,6 +61,7 @@ pub async fn run_outgoing(
     for (cvlan, key) in relay.client_addresses() {
         MeshFrame::PeerPresent { cvlan, key, new: false }.encode(&mut out);
     }
+    relay.links.encode_neighbour_clients(&mut out);
     for address in
         relay.missed_addresses().iter().filter(|address| relay.links.has(address, member))
     {
@@ -89,15 +91,21 @@ pub async fn run_outgoing(
     }
 }
 
-/// Sends the clients a keepalive when the links change; an agent then asks which are missing. Never returns.
-pub async fn watch_links(relay: &Relay) {
-    let mut known = relay.linked_members();
+/// Publishes the status that the controller decides. Never returns.
+///
+/// A keepalive makes an agent ask for the status. A routing relay sends none, because its clients may stay.
+pub async fn publish_status(relay: &Relay, decide: impl Fn() -> RelayStatus) {
+    let mut known = (relay.status(), relay.linked_members());
     loop {
-        sleep(Duration::from_micros(PROBE_INTERVAL_US)).await;
+        sleep(STATUS_INTERVAL).await;
+        let status = decide();
+        relay.links.topology.write().status = status;
         relay.links.topology.write().check_split(relay.links.now_us());
-        let linked = relay.linked_members();
-        if linked != known {
-            known = linked;
+        if status == RelayStatus::Stalled {
+            relay.links.broadcast(&MeshFrame::Stalled);
+        }
+        let before = std::mem::replace(&mut known, (status, relay.linked_members()));
+        if before != known && status != RelayStatus::Routing {
             relay.notify_clients();
         }
     }
@@ -129,7 +137,8 @@ pub async fn run_incoming(
     member: u64,
     mut io: impl AsyncRead + Unpin,
 ) -> io::Result<()> {
-    let from = Source { member, connection: relay.links.connections.fetch_add(1, Relaxed) };
+    let connection = relay.links.connections.fetch_add(1, Relaxed);
+    let from = Source { member, sender: member, connection };
     let _incoming = Incoming { links: &relay.links, from };
     let mut buffer = BytesMut::new();
     let mut is_first = true;
@@ -147,15 +156,30 @@ pub async fn run_incoming(
     }
 }
 
+fn add_client(relay: &Relay, (cvlan, key): RelayAddress, from: Source, is_new: bool) {
+    relay.links.add_client((cvlan, key), from, is_new);
+    // Any connection of the same machine to this relay is older, and may be dead.
+    if is_new && let Some(mailbox) = relay.find(cvlan, key) {
+        mailbox.disconnect.notify_one();
+    }
+    relay.announce(cvlan, key);
+}
+
 fn handle_frame(relay: &Relay, from: Source, frame: MeshFrame) {
     match frame {
-        MeshFrame::PeerPresent { cvlan, key, new } => {
-            relay.links.add_client((cvlan, key), from, new);
-            // Any connection of the same machine to this relay is older, and may be dead.
-            if new && let Some(mailbox) = relay.find(cvlan, key) {
-                mailbox.disconnect.notify_one();
+        MeshFrame::PeerPresent { cvlan, key, new } => add_client(relay, (cvlan, key), from, new),
+        MeshFrame::NeighbourPeerPresent { member, cvlan, key, new } => {
+            if member != relay.links.topology.read().own.id {
+                // A late copy of a direct announcement must not displace a later connection.
+                let is_copy = relay.links.topology.read().responds(member, relay.links.now_us());
+                add_client(relay, (cvlan, key), Source { member, ..from }, new && !is_copy);
             }
-            relay.announce(cvlan, key);
+        }
+        MeshFrame::NeighbourPeerGone { member, cvlan, key } => {
+            relay.links.remove_client((cvlan, key), Source { member, ..from });
+        }
+        MeshFrame::Stalled => {
+            relay.links.topology.write().record_stall(from.member, relay.links.now_us());
         }
         MeshFrame::PeerGone { cvlan, key } => relay.links.remove_client((cvlan, key), from),
         MeshFrame::Forward { cvlan, from, to, packet } => {

@@ -7,7 +7,7 @@
 use crate::framing::{Framing, RelayMessage};
 use crate::links::{Links, RelayAddress};
 use crate::mailbox::{Mailbox, Queue};
-use crate::topology::{OwnMember, RelayLocations};
+use crate::topology::{OwnMember, RelayLocations, RelayStatus};
 use bytes::Bytes;
 use cvlan_base::id::{CvlanId, NodeId};
 use cvlan_base::net::relay::{Key, MeshFrame};
@@ -176,9 +176,23 @@ impl Relay {
         own.or_else(|| self.links.member_of(&(cvlan, key)))
     }
 
-    /// Returns the locations of the relays, or none unless all relays are linked to each other.
+    /// Returns the locations of the relays, or none if two relays may lack a path.
     pub fn locations(&self) -> RelayLocations {
         self.links.topology.read().locations(self.links.now_us())
+    }
+
+    pub fn status(&self) -> RelayStatus {
+        self.links.topology.read().status
+    }
+
+    /// Returns true if this member's relay replies to probes on the direct link.
+    pub fn responds(&self, member: u64) -> bool {
+        self.links.topology.read().responds(member, self.links.now_us())
+    }
+
+    /// Returns the cluster members whose relays an app should try last.
+    pub fn avoided_members(&self) -> Vec<u64> {
+        self.links.topology.read().avoided_members(self.links.now_us())
     }
 
     /// Returns this cluster member, and those with which its relay can exchange packets.
@@ -230,6 +244,9 @@ impl Relay {
             guard.finish_registration(before);
         } else {
             guard.start_receiving();
+        }
+        if self.status() == RelayStatus::Stalled {
+            guard.mailbox.push_keepalive();
         }
         guard
     }

@@ -1,5 +1,7 @@
 //! Relays with DERP clients, over in-memory connections and on a paused clock.
 
+mod any_graph;
+
 use crate::derp::{Derp, frame};
 use crate::mesh::{run_incoming, run_outgoing};
 use crate::{

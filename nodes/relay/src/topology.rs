@@ -33,6 +33,17 @@ pub struct OwnMember {
     pub location: String,
 }
 
+/// What a relay promises its clients.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RelayStatus {
+    /// It is linked to the leader's relay. Any two such relays have a path, if only through the leader's.
+    Routing,
+    /// Its controller has lost its cluster.
+    Stalled,
+    /// Only its direct links are certain: a controller before 0.6 runs, or the leader has no relay.
+    Direct,
+}
+
 /// The relays that have the same `--location`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RelayLocation {
@@ -54,6 +65,7 @@ struct Neighbour {
     /// The last reply of its current process.
     confirmed_us: Option<u64>,
     held_until_us: u64,
+    stalled_until_us: u64,
     /// The member through which packets to this one travel.
     detour: Option<u64>,
 }
@@ -63,26 +75,31 @@ impl Neighbour {
         self.state.iter().flat_map(|it| &it.round_trips_us).any(|(id, _)| *id == member)
     }
 
+    fn responds(&self, now_us: u64) -> bool {
+        !self.samples_us.is_empty() && now_us.saturating_sub(self.replied_us) < REPLY_TIMEOUT_US
+    }
+
     fn round_trip_us(&self, now_us: u64) -> Option<u64> {
-        let is_known = self.samples_us.len() >= SAMPLES_MIN
-            && now_us.saturating_sub(self.replied_us) < REPLY_TIMEOUT_US;
+        let is_known = self.samples_us.len() >= SAMPLES_MIN && self.responds(now_us);
         self.samples_us.iter().min().copied().filter(|_| is_known)
     }
 }
 
 pub(crate) struct Topology {
     pub own: OwnMember,
+    pub status: RelayStatus,
     /// The other cluster members.
     neighbours: BTreeMap<u64, Neighbour>,
     /// The last time at which no link was missing, or a relay restarted.
     complete_us: u64,
-    /// Apps have a single region until this time.
+    /// Apps have a single region until this time, unless this relay is routing.
     split_until_us: u64,
 }
 
 impl Topology {
     pub fn new(own: OwnMember) -> Self {
-        Self { own, neighbours: BTreeMap::new(), complete_us: 0, split_until_us: 0 }
+        let status = RelayStatus::Direct;
+        Self { own, status, neighbours: BTreeMap::new(), complete_us: 0, split_until_us: 0 }
     }
 
     pub fn record_state(&mut self, member: u64, state: LinkState, now_us: u64) {
@@ -112,6 +129,22 @@ impl Topology {
         if previous_us.is_some_and(|at_us| now_us >= at_us + SILENCE_TIMEOUT_US) {
             neighbour.held_until_us = now_us + HOLD_DOWN_US;
         }
+    }
+
+    pub fn record_stall(&mut self, member: u64, now_us: u64) {
+        self.neighbours.entry(member).or_default().stalled_until_us = now_us + REPLY_TIMEOUT_US;
+    }
+
+    pub fn responds(&self, member: u64, now_us: u64) -> bool {
+        self.neighbours.get(&member).is_some_and(|it| it.responds(now_us))
+    }
+
+    /// The relays that apps should leave: stalled ones, and silent ones, which may be cut off.
+    pub fn avoided_members(&self, now_us: u64) -> Vec<u64> {
+        let avoided = self.neighbours.iter().filter(|(_, it)| {
+            now_us < it.stalled_until_us || now_us >= it.reported_us + SILENCE_TIMEOUT_US
+        });
+        avoided.map(|(member, _)| *member).filter(|_| self.status == RelayStatus::Routing).collect()
     }
 
     /// A reply confirms both directions of a link. An older relay sends none, so machines
@@ -177,15 +210,16 @@ impl Topology {
         self.neighbours.get(&to)?.detour
     }
 
-    /// Empty while a link is missing or a member has not reported, so that apps meet at one relay. A relay
+    /// Empty while a path may be missing or a member has not reported, so that apps meet at one relay. A relay
     /// before 0.5 never reports. There, an app's connections to two regions would keep displacing each other.
     pub fn locations(&self, now_us: u64) -> RelayLocations {
-        if now_us < self.split_until_us {
+        if self.status != RelayStatus::Routing && now_us < self.split_until_us {
             return RelayLocations::new();
         }
+        let avoided = self.avoided_members(now_us);
         let own = RelayLocation { members: vec![self.own.id], generation: self.own.process };
         let mut locations = RelayLocations::from([(self.own.location.clone(), own)]);
-        for (member, neighbour) in &self.neighbours {
+        for (member, neighbour) in self.neighbours.iter().filter(|(id, _)| !avoided.contains(id)) {
             let Some(state) = &neighbour.state else { return RelayLocations::new() };
             let location = locations.entry(state.location.clone()).or_default();
             location.members.push(*member);
@@ -206,7 +240,8 @@ impl Topology {
 
     fn select_detour(&self, to: u64, now_us: u64) -> Option<u64> {
         let target = self.neighbours.get(&to)?;
-        let direct_us = target.round_trip_us(now_us)?;
+        let direct_us =
+            if target.responds(now_us) { target.round_trip_us(now_us)? } else { u64::MAX };
         let through = |via: u64| Some((self.detour_us(via, to, now_us)?, via));
 
         let kept = target.detour.and_then(through).filter(|(time_us, _)| *time_us < direct_us);
@@ -296,6 +331,7 @@ mod tests {
             (1, [10, 40, 50], false),
             (1, [10, 0, 80], false),
             (3, [0, 40, 80], false),
+            (100, [10, 40, 0], true),
         ] {
             let mut triangle = Triangle::new();
             assert!(triangle.probe(10, [10, 40, 80]));
@@ -371,6 +407,26 @@ mod tests {
         triangle.topology.record_older(TO);
         assert!(triangle.topology.is_confirmed(VIA, triangle.now_us));
         assert!(!triangle.topology.is_confirmed(TO, triangle.now_us));
+    }
+
+    #[test]
+    fn a_routing_relay_withdraws_only_silent_and_stalled_relays_from_apps() {
+        for (case, times, is_stalled, offered) in [
+            ("the others have no link", [10, 0, 80], false, vec![VIA, TO]),
+            ("stalled", [10, 0, 80], true, vec![VIA]),
+            ("cut off or dead", [10, 0, 0], false, vec![VIA]),
+        ] {
+            let mut triangle = Triangle::new();
+            triangle.topology.status = RelayStatus::Routing;
+            triangle.probe(10, [10, 40, 80]);
+            triangle.probe(100, times);
+            if is_stalled {
+                triangle.topology.record_stall(TO, triangle.now_us);
+            }
+            assert_eq!(triangle.locations()["far"].members, offered, "{case}");
+            triangle.probe(3, [10, 40, 80]);
+            assert_eq!(triangle.locations()["far"].members, [VIA, TO], "{case}");
+        }
     }
 
     #[test]

@@ -26,6 +26,12 @@ pub const PATH: &str = "/client/relay";
 pub const PROTOCOL: &str = "cvlan-relay/1";
 /// The query of an agent that speaks disco. Other agents receive no disco messages from apps.
 pub const DISCO_QUERY: &str = "disco";
+/// A relay's response to `OPTIONS` has this header, unless machines have to check its links themselves.
+pub const STATUS_HEADER: &str = "cvlan-relay-status";
+/// The relay has a path to every other relay with this status.
+pub const STATUS_ROUTING: &str = "routing";
+/// The relay's controller has lost its cluster, so machines should leave if they can.
+pub const STATUS_STALLED: &str = "stalled";
 /// The first bytes of a path discovery message between two agents. Apps receive none.
 pub const PATH_MESSAGE_MAGIC: &[u8; 4] = b"CVP1";
 /// The feature that an agent announces to receive the list of relays.
@@ -168,6 +174,12 @@ pub enum MeshFrame {
     ProbeReply { sent_us: u64 },
     /// A packet for a machine at a third relay. The receiver passes it on as `Forward`, so it cannot loop.
     Detour { cvlan: CvlanId, from: Key, to: Key, packet: Bytes },
+    /// Passes on the `PeerPresent` of a third relay. It goes no further. Since 0.6, like the following kinds.
+    NeighbourPeerPresent { member: u64, cvlan: CvlanId, key: Key, new: bool },
+    /// The machine has left that third relay, or the sender has lost its link to it.
+    NeighbourPeerGone { member: u64, cvlan: CvlanId, key: Key },
+    /// Repeats while the sender's controller has lost its cluster.
+    Stalled,
 }
 
 /// What a relay reports about itself to the others.
@@ -232,13 +244,22 @@ impl MeshFrame {
             Self::Detour { cvlan, from, to, packet } => {
                 put_frame(out, MESH_BODY_MAX, 7, &[cvlan.0.as_bytes(), from, to, packet]);
             }
+            Self::NeighbourPeerPresent { member, cvlan, key, new } => {
+                let member = member.to_be_bytes();
+                let new = [u8::from(*new)];
+                put_frame(out, MESH_BODY_MAX, 8, &[&member, cvlan.0.as_bytes(), key, &new]);
+            }
+            Self::NeighbourPeerGone { member, cvlan, key } => {
+                put_frame(out, MESH_BODY_MAX, 9, &[&member.to_be_bytes(), cvlan.0.as_bytes(), key]);
+            }
+            Self::Stalled => put_frame(out, MESH_BODY_MAX, 10, &[]),
         }
     }
 
     /// Consumes the next complete frame from `buffer`. Kinds from a newer version are skipped.
     pub fn decode(buffer: &mut BytesMut) -> Result<Option<Self>, Malformed> {
         while let Some((malformed, body)) = next_body(buffer, MESH_BODY_MAX)? {
-            if (1..=7).contains(&malformed.kind) {
+            if (1..=10).contains(&malformed.kind) {
                 return Self::of(malformed.kind, body).map(Some).ok_or(malformed);
             }
         }
@@ -269,6 +290,18 @@ impl MeshFrame {
                 to: read_array(body)?,
                 packet: std::mem::take(body),
             },
+            8 => Self::NeighbourPeerPresent {
+                member: read_u64(body)?,
+                cvlan: CvlanId(read_id(body)?),
+                key: read_array(body)?,
+                new: read_array::<1>(body)? != [0],
+            },
+            9 => Self::NeighbourPeerGone {
+                member: read_u64(body)?,
+                cvlan: CvlanId(read_id(body)?),
+                key: read_array(body)?,
+            },
+            10 => Self::Stalled,
             _ => return None,
         };
         body.is_empty().then_some(frame)
@@ -413,6 +446,9 @@ mod tests {
                 },
             },
             MeshFrame::ProbeReply { sent_us: 5 },
+            MeshFrame::NeighbourPeerPresent { member: 9, cvlan, key: [2; 32], new: true },
+            MeshFrame::NeighbourPeerGone { member: 9, cvlan, key: [2; 32] },
+            MeshFrame::Stalled,
             MeshFrame::Detour {
                 cvlan,
                 from: [2; 32],

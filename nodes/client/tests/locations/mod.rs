@@ -227,12 +227,12 @@ fn machines_reach_each_other_while_controllers_do_not_in_soak() {
     for other in &CONTROLLERS[..2] {
         let chain = format!("type filter hook input priority 0; ip saddr {other} drop;");
         filter(&wan.routers[2], &format!("table ip cut {{ chain input {{ {chain} }}; }}\n"));
-        // Real time: the relays notice the silence, and the machines ask them.
-        std::thread::sleep(Duration::from_secs(60));
         for (from, to) in [(0, 1), (1, 2), (2, 0)] {
             hosts[from].wait_until_reachable(&addresses[to]);
         }
     }
+
+    wait_for_relay(&machines[2], 1);
 
     filter(&wan.routers[2], "delete table ip cut\n");
     // Real time: the links are held down for a minute.

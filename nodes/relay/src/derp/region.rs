@@ -24,7 +24,7 @@ pub struct RegionNode {
 
 impl RegionNode {
     /// Returns true if an app reaches this entry at the host of the URL.
-    pub(super) fn is_at(&self, url: &str) -> bool {
+    pub fn is_at(&self, url: &str) -> bool {
         Listener::parse(url)
             .is_some_and(|it| it.ip == self.ip && (it.ip.is_some() || it.host == self.host))
     }

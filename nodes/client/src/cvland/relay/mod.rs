@@ -9,6 +9,7 @@
 //! exists, this machine periodically dials it, and leaves the old one only after it is admitted.
 //! The controllers forward packets between machines at different relays.
 
+mod older_relays;
 mod probe;
 mod ranking;
 mod selector;
@@ -28,10 +29,9 @@ use selector::Selector;
 use std::convert::Infallible;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::pin::pin;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::{Instant, sleep, timeout};
 use uuid::Uuid;
 use x25519_dalek::{PublicKey, StaticSecret};
@@ -153,7 +153,7 @@ impl Connector {
         let relays = &mut self.relays;
         let traffic = async {
             tokio::select! {
-                disconnect = read(&mut reader, &mut buffer, inbox, &dialler.links_changed) => disconnect,
+                disconnect = read(&mut reader, &mut buffer, inbox, &dialler.status_changed) => disconnect,
                 why = write(writer, outgoing) => Disconnect::Broken { why, after: Duration::ZERO },
                 () = address_lost(ends.own) => {
                     let why = "this machine moved to another network".to_owned();
@@ -214,8 +214,8 @@ struct Dialler {
     urls: Vec<ControllerUrl>,
     node: NodeId,
     key: StaticSecret,
-    /// The relay in use has sent a keepalive, which means that its links to the others have changed.
-    links_changed: AtomicBool,
+    /// The relay in use has sent a keepalive, which means that its status has changed.
+    status_changed: Notify,
 }
 
 impl Dialler {
@@ -244,7 +244,7 @@ impl Dialler {
             urls,
             node,
             key,
-            links_changed: AtomicBool::new(false),
+            status_changed: Notify::new(),
         })
     }
 
@@ -315,7 +315,7 @@ async fn read(
     reader: &mut ReadHalf<Stream>,
     buffer: &mut BytesMut,
     inbox: &RelayInbox,
-    links_changed: &AtomicBool,
+    status_changed: &Notify,
 ) -> Disconnect {
     let broken = |why: String| Disconnect::Broken { why, after: Duration::ZERO };
     loop {
@@ -334,7 +334,7 @@ async fn read(
                         after,
                     };
                 }
-                Ok(Some(Frame::KeepAlive)) => links_changed.store(true, Relaxed),
+                Ok(Some(Frame::KeepAlive)) => status_changed.notify_one(),
                 Ok(Some(_)) => return broken("received an unexpected frame".to_owned()),
                 Ok(None) => break,
                 Err(error) => return broken(error.to_string()),

@@ -1,13 +1,14 @@
-//! Measures the round trip to a relay.
+//! Measures the round trip to a relay, and asks for its status.
 //!
 //! A probe is a STUN request. Without UDP, or behind a proxy, it is an `OPTIONS` request on a
 //! connection of its own. Neither counts against a controller's rate limits, and neither
 //! authenticates, which would replace the machine's relay connection.
 
 use super::has_route;
+use super::older_relays::parse_unlinked;
 use super::ranking::{PROBES_PER_ROUND, Survey};
 use crate::controller_udp::{self, ATTEMPTS};
-use cvlan_base::net::relay::PATH;
+use cvlan_base::net::relay::{PATH, STATUS_HEADER, STATUS_ROUTING, STATUS_STALLED};
 use cvlan_link::controller::{ControllerClient, ControllerUrl};
 use cvlan_link::https::{HttpsClient, HttpsOptions};
 use cvlan_link::proxy::process_proxy;
@@ -21,14 +22,21 @@ use tokio::time::Instant;
 
 /// Timeout for a request, including the connection that it may have to open.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-/// Lists the URLs of the controllers to which a relay has no link. Only a relay before 0.5 omits it.
-const UNLINKED_HEADER: &str = "cvlan-unlinked";
 
 const OPTIONS: HttpsOptions = HttpsOptions {
     user_agent: concat!("cvlan/", env!("CARGO_PKG_VERSION")),
     connect_timeout: REQUEST_TIMEOUT,
     idle_connections_max: 1,
 };
+
+/// What a relay reports about itself.
+#[derive(PartialEq)]
+pub(super) enum Report {
+    Routing,
+    Stalled,
+    /// It promises no path to these relays; see `older_relays.rs`.
+    Unlinked(Vec<ControllerUrl>),
+}
 
 /// The probes of one survey. Dropping it closes their connections.
 #[derive(Clone)]
@@ -54,39 +62,14 @@ impl Prober {
         Survey(probes.join_all().await.into_iter().flatten().collect())
     }
 
-    /// Returns true if one of these relays is older than 0.5, and thus reports no broken link.
-    pub async fn any_is_older(&self, urls: &[ControllerUrl]) -> bool {
-        for url in urls {
-            if self.options(url).await.is_some_and(|it| !it.contains_key(UNLINKED_HEADER)) {
-                return true;
-            }
-        }
-        false
-    }
-
-    /// Returns those of `all` to which a relay has no link, or `None` if it is silent.
-    pub async fn unlinked(
-        &self,
-        url: &ControllerUrl,
-        all: &[ControllerUrl],
-    ) -> Option<Vec<ControllerUrl>> {
-        Some(parse_unlinked(&self.options(url).await?, all))
-    }
-
-    /// Returns true if one of these controllers is alive and has a relay.
-    pub async fn any_relays(&self, urls: &[ControllerUrl]) -> bool {
-        for url in urls {
-            if self.options(url).await.is_some() {
-                return true;
-            }
-        }
-        false
-    }
-
-    /// Returns whether a relay lacks a link to a live one, or `None` if it is silent.
-    pub async fn is_split(&self, url: &ControllerUrl, all: &[ControllerUrl]) -> Option<bool> {
-        let unlinked = self.unlinked(url, all).await?;
-        Some(self.any_relays(&unlinked).await)
+    /// Returns `None` if the relay is silent.
+    pub async fn report(&self, url: &ControllerUrl, all: &[ControllerUrl]) -> Option<Report> {
+        let headers = self.options(url).await?;
+        Some(match headers.get(STATUS_HEADER).and_then(|it| it.to_str().ok()) {
+            Some(STATUS_ROUTING) => Report::Routing,
+            Some(STATUS_STALLED) => Report::Stalled,
+            _ => Report::Unlinked(parse_unlinked(&headers, all)),
+        })
     }
 
     async fn round_trip(&self, url: &ControllerUrl) -> Option<Duration> {
@@ -113,20 +96,11 @@ impl Prober {
     }
 
     /// Returns `None` unless a relay responds. A controller with `--relay off` responds with 404.
-    async fn options(&self, url: &ControllerUrl) -> Option<HeaderMap> {
+    pub async fn options(&self, url: &ControllerUrl) -> Option<HeaderMap> {
         let request = self.https.request(Method::OPTIONS, format!("{url}{PATH}"));
         let response = self.https.send(request, REQUEST_TIMEOUT).await.ok()?;
         response.status().is_success().then(|| response.headers().clone())
     }
-}
-
-/// A relay that does not report its links counts as having none.
-fn parse_unlinked(headers: &HeaderMap, all: &[ControllerUrl]) -> Vec<ControllerUrl> {
-    let Some(listed) = headers.get(UNLINKED_HEADER).and_then(|it| it.to_str().ok()) else {
-        return all.to_vec();
-    };
-    let urls = listed.split_whitespace().filter_map(|it| it.parse::<ControllerUrl>().ok());
-    urls.filter(|it| all.contains(it)).collect()
 }
 
 async fn stun_round_trip(at: SocketAddr) -> Option<Duration> {
@@ -141,31 +115,4 @@ async fn stun_round_trip(at: SocketAddr) -> Option<Duration> {
         }
     }
     times.into_iter().min()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use reqwest::header::HeaderValue;
-
-    const ALL: &str = "https://a.example https://b.example";
-
-    fn urls(text: &str) -> Vec<ControllerUrl> {
-        text.split_whitespace().map(|url| url.parse().unwrap()).collect()
-    }
-
-    #[test]
-    fn a_relay_without_a_report_has_no_links() {
-        for (report, expected) in [
-            (None, ALL),
-            (Some(""), ""),
-            (Some("https://b.example https://unknown.example"), "https://b.example"),
-        ] {
-            let mut headers = HeaderMap::new();
-            if let Some(report) = report {
-                headers.insert(UNLINKED_HEADER, HeaderValue::from_static(report));
-            }
-            assert_eq!(parse_unlinked(&headers, &urls(ALL)), urls(expected), "{report:?}");
-        }
-    }
 }

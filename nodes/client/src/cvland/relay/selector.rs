@@ -6,24 +6,23 @@
 //! ```
 //! A broken connection starts no survey, so a restarting controller gets no burst of probes.
 //!
-//! A relay is split if it has no link to another relay that this machine reaches. A machine leaves a
-//! split relay for the hashed order, and never moves to one for its round trip. Two machines thus
-//! share a relay, or one of their relays has all its links. A relay before 0.5 confirms no link, so all
-//! relays are split while it runs.
+//! Relays route, so a machine takes the nearest relay that is not stalled. If all are stalled, the
+//! machines of a CVLAN meet at the first relay in the hashed order.
 
-use super::probe::Prober;
+use super::probe::{Prober, Report};
 use super::ranking::{ROUND_INTERVAL, ROUNDS, Ranking};
 use super::{Dialler, jitter};
 use cvlan_link::controller::ControllerUrl;
 use cvlan_link::local::RelayRoundTrip;
 use std::net::IpAddr;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
 
 /// Delay of a survey that is due, before jitter. The first handshakes with peers go first.
 const SURVEY_DELAY: Duration = Duration::from_secs(4);
+/// Delay of the reaction to a change of status, before jitter.
+const STATUS_DELAY: Duration = Duration::from_secs(1);
 /// Interval between attempts to fail back to a preferred relay.
 const FAILBACK_INTERVAL: Duration = Duration::from_secs(30);
 
@@ -69,65 +68,78 @@ impl Selector {
         if self.ranking.survey_interval().is_none() {
             self.next_survey = Instant::now() + jitter(SURVEY_DELAY);
         }
-        let mut unlinked = None;
+        let mut report = None;
+        let mut has_changed = false;
         loop {
-            sleep_until(self.next_survey.min(Instant::now() + jitter(FAILBACK_INTERVAL))).await;
-            if let Err(error) = self.survey_if_needed(dialler, in_use).await {
-                tracing::error!(
-                    "relay: cannot measure round trips: {error:#}; cvland retries, and may use a \
-                     slower relay until then"
-                );
-                sleep(FAILBACK_INTERVAL).await;
-            }
-            if dialler.links_changed.swap(false, Relaxed) {
-                unlinked = None;
-            }
-            let better = self.find_better(dialler, in_use, &mut unlinked).await;
+            let check = async {
+                if std::mem::take(&mut has_changed) {
+                    report = None;
+                    sleep(jitter(STATUS_DELAY)).await;
+                } else {
+                    self.wait_and_survey(dialler, in_use).await;
+                }
+                self.find_better(dialler, in_use, &mut report).await
+            };
+            let better = tokio::select! {
+                better = check => better,
+                () = dialler.status_changed.notified() => {
+                    has_changed = true;
+                    continue;
+                }
+            };
             if let Some(better) = better.filter(|urls| !urls.is_empty()) {
                 return better;
             }
         }
     }
 
-    /// `unlinked` caches the report of the relay in use, so a dead controller causes no load on the others.
+    async fn wait_and_survey(&mut self, dialler: &Dialler, in_use: &ControllerUrl) {
+        sleep_until(self.next_survey.min(Instant::now() + jitter(FAILBACK_INTERVAL))).await;
+        if let Err(error) = self.survey_if_needed(dialler, in_use).await {
+            tracing::error!(
+                "relay: cannot measure round trips: {error:#}; cvland retries, and may use a \
+                 slower relay until then"
+            );
+            sleep(FAILBACK_INTERVAL).await;
+        }
+    }
+
+    /// `cached` is the report of the relay in use, so a machine at its nearest relay sends no requests.
     async fn find_better(
         &self,
         dialler: &Dialler,
         in_use: &ControllerUrl,
-        unlinked: &mut Option<Vec<ControllerUrl>>,
+        cached: &mut Option<Report>,
     ) -> Option<Vec<ControllerUrl>> {
         let all = &dialler.urls;
         let nearer = self.ranking.responding_above(in_use);
-        let hashed: Vec<_> = all.iter().take_while(|url| *url != in_use).cloned().collect();
-        let may_stay = hashed.is_empty() || unlinked.as_ref().is_some_and(Vec::is_empty);
-        if may_stay && nearer.is_empty() {
+        if nearer.is_empty() && *cached == Some(Report::Routing) {
             return None;
         }
-
         let prober = Prober::new(&dialler.client, dialler.ca_pin).ok()?;
-        let mut better = Vec::new();
-        for url in nearer {
-            if prober.is_split(&url, all).await == Some(false) {
-                better.push(url);
-            }
+        if matches!(cached, None | Some(Report::Stalled)) {
+            *cached = prober.report(in_use, all).await;
         }
-        if may_stay {
-            return Some(better);
+        let is_stalled = *cached == Some(Report::Stalled);
+
+        let mut split = Vec::new();
+        for url in if is_stalled { self.ranking.dial_order() } else { nearer } {
+            match prober.report(&url, all).await {
+                None | Some(Report::Stalled) => {}
+                Some(report) if prober.is_split(&report).await => split.push(url),
+                Some(_) => return Some(vec![url]),
+            }
         }
 
-        if unlinked.is_none() {
-            *unlinked = prober.unlinked(in_use, all).await;
+        let hashed: Vec<_> = all.iter().take_while(|url| *url != in_use).cloned().collect();
+        if is_stalled {
+            return Some(if split.is_empty() { hashed } else { split });
         }
-        if prober.any_relays(unlinked.as_deref().unwrap_or_default()).await {
-            // A restarted controller responds shortly before its links are up.
-            sleep(ROUND_INTERVAL).await;
-            *unlinked = None;
-            if prober.is_split(in_use, all).await == Some(true) {
-                tracing::info!(%in_use, "relay: it has no confirmed link to another running controller");
-                better.extend(hashed);
-            }
+        if hashed.is_empty() || !prober.is_split(cached.as_ref()?).await {
+            return None;
         }
-        Some(better)
+        *cached = None;
+        prober.find_shared(in_use, all, hashed).await
     }
 
     /// A preferred relay that was silent is measured before the machine moves there.

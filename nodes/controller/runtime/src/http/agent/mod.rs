@@ -99,7 +99,7 @@ pub fn router(app: Arc<App>, relay: Option<Arc<Relay>>) -> Router {
     let relaying = relay.map_or_else(Router::new, |relay| {
         let upgrade = allow_only("GET, HEAD, OPTIONS")
             .get(relay::upgrade)
-            .options(relay::options)
+            .options(crate::http::relay::status::options)
             .layer(Extension(relay));
         Router::new().route(cvlan_core::net::relay::PATH, upgrade)
     });

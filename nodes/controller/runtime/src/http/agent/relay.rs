@@ -14,13 +14,13 @@ use crate::base::random;
 use crate::base::task::spawn;
 use crate::http::agent::stream::{require_upgrade, switching_protocols};
 use crate::http::relay::authorize_node;
+use crate::http::relay::older_agents::OlderAgent;
 use crate::http::relay::socket::take_stream;
 use crate::http::server::Client;
 use crate::service::App;
 use axum::Extension;
 use axum::extract::{Request, State};
-use axum::http::StatusCode;
-use axum::response::{IntoResponse, Response};
+use axum::response::Response;
 use bytes::{Bytes, BytesMut};
 use cvlan_core::net::disco;
 use cvlan_core::net::relay::{DISCO_QUERY, Frame, IDLE_TIMEOUT_MS, PROTOCOL, verify_proof};
@@ -89,21 +89,6 @@ impl Framing for AgentFraming {
     }
 }
 
-/// Lists the URLs of the members to which this relay has no link. A URL that a linked member shares is omitted.
-pub async fn options(
-    State(app): State<Arc<App>>,
-    Extension(relay): Extension<Arc<Relay>>,
-) -> Response {
-    let head = app.log.head();
-    let linked = relay.linked_members();
-    let mut urls = head.state.node_urls();
-    for (_, member) in head.state.members.iter().filter(|(id, _)| linked.contains(&id.0)) {
-        urls.retain(|url| !member.node_urls.contains(url));
-    }
-    let headers = [("allow", "GET, HEAD, OPTIONS".to_owned()), ("cvlan-unlinked", urls.join(" "))];
-    (StatusCode::NO_CONTENT, headers).into_response()
-}
-
 /// Responds with 101. The client then authenticates in a separate task.
 pub async fn upgrade(
     State(app): State<Arc<App>>,
@@ -116,9 +101,10 @@ pub async fn upgrade(
 
     let query = request.uri().query().unwrap_or_default();
     let framing = AgentFraming { speaks_disco: query.split('&').any(|name| name == DISCO_QUERY) };
+    let older = OlderAgent::detect(request.headers());
     let upgrading = hyper::upgrade::on(&mut request);
     spawn(async move {
-        if let Err(error) = serve(&app, &relay, framing, upgrading).await {
+        if let Err(error) = serve(&app, &relay, framing, older, upgrading).await {
             tracing::debug!(address = %client.address, %error, "relay connection ended");
         }
     });
@@ -129,6 +115,7 @@ async fn serve(
     app: &App,
     relay: &Arc<Relay>,
     framing: AgentFraming,
+    older: Option<OlderAgent>,
     upgrading: OnUpgrade,
 ) -> io::Result<()> {
     let (mut io, mut buffer) = take_stream(upgrading, TCP_USER_TIMEOUT).await?;
@@ -139,7 +126,12 @@ async fn serve(
     };
 
     let draining = app.lifecycle.draining.subscribe();
-    cvlan_relay::serve(relay, identity, Box::new(framing), io, buffer, draining).await
+    let connection = cvlan_relay::serve(relay, identity, Box::new(framing), io, buffer, draining);
+    let connection = std::pin::pin!(connection);
+    match older {
+        Some(agent) => agent.serve(app, relay, identity.node, connection).await,
+        None => connection.await,
+    }
 }
 
 /// Authenticates the client by a proof that it holds the WireGuard key of the node that it claims

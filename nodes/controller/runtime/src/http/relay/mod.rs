@@ -6,7 +6,9 @@
 
 pub mod derp;
 mod links;
+pub mod older_agents;
 pub mod socket;
+pub mod status;
 
 use crate::http::drained;
 use crate::service::App;
@@ -14,6 +16,7 @@ use cvlan_core::id::NodeId;
 use cvlan_core::net::relay::Key;
 use cvlan_core::state::State;
 use cvlan_core::sync::network_map::node_view;
+use cvlan_relay::mesh::publish_status;
 use cvlan_relay::{Controller, Identity, OwnMember, Relay};
 use links::LinkTasks;
 use std::io;
@@ -67,7 +70,7 @@ pub async fn run_maintenance(app: Arc<App>, relay: Arc<Relay>) {
     let mut applied = app.applied.subscribe();
     let mut draining = app.lifecycle.draining.subscribe();
     let mut links = LinkTasks::default();
-    let mut watching = std::pin::pin!(cvlan_relay::mesh::watch_links(&relay));
+    let mut watching = std::pin::pin!(publish_status(&relay, || status::decide(&app, &relay)));
     loop {
         links.reconcile(&app, &relay);
         tokio::select! {

@@ -80,7 +80,7 @@ async fn redirect_while_stalled(app: &App, delay: Duration) {
 }
 
 /// Returns true if the voters other than `own` and `stalled` are a majority.
-fn may_have_quorum(members: &Members, own: MemberId, stalled: &BTreeSet<MemberId>) -> bool {
+pub fn may_have_quorum(members: &Members, own: MemberId, stalled: &BTreeSet<MemberId>) -> bool {
     let may_work = |id: &&u64| **id != own.0 && !stalled.contains(&MemberId(**id));
     members.voters.iter().all(|voters| 2 * voters.iter().filter(may_work).count() > voters.len())
 }

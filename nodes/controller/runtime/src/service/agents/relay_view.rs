@@ -19,6 +19,10 @@ impl RelayView {
         self.relay().map(|relay| relay.locations()).unwrap_or_default()
     }
 
+    pub fn avoided_members(&self) -> Vec<u64> {
+        self.relay().map(|relay| relay.avoided_members()).unwrap_or_default()
+    }
+
     /// Names a node's relay by its first URL for agents, which every tenant already knows.
     pub fn url_of(&self, state: &State, node: &Node) -> Option<String> {
         let member = self.relay()?.member_of(node.cvlan, node.wg_key)?;

@@ -35,7 +35,10 @@ pub fn derp_map(
     login_server: &str,
     home: Option<u16>,
 ) -> DerpMap {
-    let nodes = region(cvlan, login_server, state.node_urls(), state.api_urls());
+    let mut nodes = region(cvlan, login_server, state.node_urls(), state.api_urls());
+    // An app takes the first relay that accepts TCP, so only its map can move it off a stalled one.
+    let avoided = app.relay.avoided_members();
+    nodes.sort_by_cached_key(|node| is_avoided(node, state, &avoided));
     let regions = regions(nodes, &located_urls(app, state), home);
     let region_score = regions.keys().map(|id| (*id, REGION_SCORE)).collect();
     DerpMap {
@@ -43,6 +46,12 @@ pub fn derp_map(
         regions: regions.into_iter().map(|(id, region)| (id, derp_region(id, region))).collect(),
         omit_default_regions: true,
     }
+}
+
+/// Returns true if the entry may lead to one of these cluster members.
+fn is_avoided(node: &RegionNode, state: &State, avoided: &[u64]) -> bool {
+    let members = avoided.iter().filter_map(|id| state.members.get(&MemberId(*id)));
+    members.flat_map(|it| it.api_urls.iter().chain(it.node_urls.iter())).any(|url| node.is_at(url))
 }
 
 fn located_urls(app: &App, state: &State) -> Vec<LocatedUrls> {

@@ -37,6 +37,7 @@ pub async fn run(app: Arc<App>) {
     let publish = async {
         let mut pruned = Instant::now();
         let mut locations = RelayLocations::new();
+        let mut avoided = Vec::new();
         loop {
             let head = app.log.head();
             app.app_maps.publish_due(&before.state, &head.state);
@@ -44,7 +45,8 @@ pub async fn run(app: Arc<App>) {
 
             let earlier = std::mem::replace(&mut locations, app.relay.locations());
             let has_regions = earlier.len() > 1 || locations.len() > 1;
-            if has_regions && earlier != locations {
+            let avoided_earlier = std::mem::replace(&mut avoided, app.relay.avoided_members());
+            if (has_regions && earlier != locations) || avoided_earlier != avoided {
                 tracing::info!(
                     "apps have relays in {}",
                     plural(locations.len().max(1), "location")
