@@ -27,6 +27,9 @@ pub fn event_level_min(body: &Body) -> u32 {
         Body::Provider(v1::ProviderEvent {
             kind: Some(v1::provider_event::Kind::Created(e) | v1::provider_event::Kind::Updated(e)),
         }) if e.manual_provisioning.is_some() => return LEVEL_12,
+        Body::Member(v1::MemberEvent { kind: Some(v1::member_event::Kind::Updated(_)) }) => {
+            return LEVEL_12;
+        }
         Body::Policy(v1::PolicyEvent { kind: Some(policy_event::Kind::Changed(e)) })
             if crate::policy::rule::needs_level_11(e) =>
         {

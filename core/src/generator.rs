@@ -257,11 +257,15 @@ impl Generator {
                 });
                 Command::Token(TokenCommand::Delete { tenant: id, id: token.unwrap_or_default() })
             }
-            "member_admit" => Command::Member(MemberCommand::Admit {
-                name: self.name("m", 8),
-                secret_hash: self.rng.bytes(),
-                life_ms: 60_000 + self.rng.below(3_600_000),
-            }),
+            "member_admit" => {
+                let name = self.name("m", 8);
+                let secret_hash = self.rng.bytes();
+                let life_ms = 60_000 + self.rng.below(3_600_000);
+                Command::Member(match life_ms % 4 {
+                    0 => MemberCommand::AdmitLearner { name, secret_hash, life_ms },
+                    _ => MemberCommand::Admit { name, secret_hash, life_ms },
+                })
+            }
             "member_join" => self.member_join(state),
             "member_announce" => {
                 let (id, key) = (self.member(state), self.rng.below(8) as u8);

@@ -322,6 +322,7 @@ const ALL_EVENTS: &[&str] = &[
     "memberAdmitted",
     "memberJoined",
     "memberRemoved",
+    "memberUpdated",
     "nameChallenged",
     "nameDeleted",
     "nameSet",

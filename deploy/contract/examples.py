@@ -198,6 +198,7 @@ def change_cluster(admin: Client, programs: Programs) -> None:
     admin.call("logVerify")
     programs.start_member("second", admin.call("memberCreate", {"name": "second"})["joinToken"])
     second = admin.with_path(member="second")
+    second.call("memberUpdate", {"permanentLearner": False})
     until("the second controller is a voter", lambda: second.send("memberPromote").ok)
     until("the second controller leads", lambda: admin.send("leaderTransfer", {"to": "second"}).ok)
     until("the first controller leads", lambda: admin.send("leaderTransfer", {"to": "1"}).ok)

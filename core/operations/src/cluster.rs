@@ -15,6 +15,8 @@ operations! {
     MemberCreate: POST "/cluster/members" Requires(ClusterWrite, Cluster), MemberAddRequest => CREATED MemberAddResponse [event: "member.admitted"];
     /// Returns a cluster member.
     MemberGet { member }: GET(Live) "/cluster/members/{member}" Requires(ClusterRead, Cluster), () => OK Member;
+    /// Makes a learner permanent, or allows its promotion.
+    MemberUpdate { member }: PATCH "/cluster/members/{member}" Requires(ClusterWrite, Cluster), MemberUpdateRequest => OK Member [event: "member.updated"];
     /// Removes a cluster member.
     MemberDelete { member }: DELETE "/cluster/members/{member}" Requires(ClusterWrite, Cluster), () => NO_CONTENT ()
         [event: "member.removed", runs_on: RunsOn::OtherMember];

@@ -232,6 +232,12 @@ mod tests {
                 life_ms: 60_000,
             }),
             Command::Member(MemberCommand::Remove { id: MemberId(1) }),
+            Command::Member(MemberCommand::AdmitLearner {
+                name: "m".into(),
+                secret_hash: [1; 32],
+                life_ms: 60_000,
+            }),
+            Command::Member(MemberCommand::Update { id: MemberId(1), is_permanent_learner: false }),
             Command::Vrouter(VRouterCommand::Admit {
                 id: VRouterId::default(),
                 name: "v".into(),
@@ -555,6 +561,8 @@ mod tests {
         "6.2 member.announce",
         "6.3 member.remove",
         "6.4 member.rebuild",
+        "6.5 member.admit_learner",
+        "6.6 member.update",
         "7.0 presence.report",
         "7.1 presence.expire",
         "8.0 group.create",

@@ -395,6 +395,8 @@ impl AffectsAccess for MemberCommand {
             | Self::Join { .. }
             | Self::Announce { .. }
             | Self::Remove { .. }
+            | Self::AdmitLearner { .. }
+            | Self::Update { .. }
             | Self::Rebuild { .. } => Unchanged,
         }
     }

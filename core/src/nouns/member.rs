@@ -102,6 +102,10 @@ pub enum MemberCommand {
         /// Its software version.
         version: String,
     },
+    /// Like [`Self::Admit`], for a permanent learner.
+    AdmitLearner { name: String, secret_hash: [u8; 32], life_ms: u64 },
+    /// Rules out or allows a promotion. Only Raft knows the voters, so the caller refuses a voter.
+    Update { id: MemberId, is_permanent_learner: bool },
 }
 
 /// The progress of a rebuild.
@@ -123,6 +127,7 @@ impl Member {
             joined: None,
             node_urls: Arc::default(),
             api_urls: Arc::default(),
+            is_permanent_learner: false,
             revision: Seq(1),
         }
     }
@@ -152,6 +157,7 @@ impl Member {
             joined_at: joined.map(|j| timestamp(j.joined_ms)),
             expires_at: admission.map(|a| timestamp(a.expires_ms)),
             revision: self.revision.0,
+            permanent_learner: self.is_permanent_learner.then_some(true),
             // The caller adds the Raft status.
             ..v1::Member::default()
         }
@@ -192,6 +198,15 @@ pub fn member_unknown() -> Rejection {
     )
 }
 
+/// The rejection for making a voter a permanent learner.
+pub fn member_is_voter(name: &str) -> Rejection {
+    let detail = format!(
+        "{name} is a voter, and already has the cluster's keys; remove it, and add it again with \
+         `cvlanctl cluster add {name} --permanent-learner`"
+    );
+    Rejection::conflict("member_is_voter", detail)
+}
+
 impl Noun for MemberCommand {
     type Event = v1::MemberEvent;
     type Row = v1::SavedMember;
@@ -201,6 +216,16 @@ impl Noun for MemberCommand {
             Self::Admit { name, secret_hash, life_ms } => {
                 permit(state, &meta.actor, Permission::ClusterWrite, TenantId::default())?;
                 vec![Kind::Admitted(admit(state, ctx, name, secret_hash, *life_ms)?)]
+            }
+            Self::AdmitLearner { name, secret_hash, life_ms } => {
+                permit(state, &meta.actor, Permission::ClusterWrite, TenantId::default())?;
+                let admitted = admit(state, ctx, name, secret_hash, *life_ms)?;
+                let marked = updated(admitted.member_id, true);
+                vec![Kind::Admitted(admitted), marked]
+            }
+            Self::Update { id, is_permanent_learner } => {
+                permit(state, &meta.actor, Permission::ClusterWrite, TenantId::default())?;
+                Vec::from_iter(update(state, meta, *id, *is_permanent_learner)?)
             }
             Self::Join { id, secret_hash, key_sha256, address, version } => {
                 require_system_actor(meta)?;
@@ -250,6 +275,8 @@ impl Noun for MemberCommand {
             Self::Announce { id, .. } => (TrustedSender::OwnOrVoter(id.0), "member.announce"),
             Self::Remove { .. } => (TrustedSender::User, "member.remove"),
             Self::Rebuild { .. } => (TrustedSender::Voter, "member.rebuild"),
+            Self::AdmitLearner { .. } => (TrustedSender::User, "member.admit_learner"),
+            Self::Update { .. } => (TrustedSender::User, "member.update"),
         }
     }
 
@@ -268,6 +295,7 @@ impl Noun for MemberCommand {
                     joined: None,
                     node_urls: Arc::default(),
                     api_urls: Arc::default(),
+                    is_permanent_learner: false,
                     revision: stamp.seq,
                 };
                 state.members.insert(id, Arc::new(member));
@@ -286,6 +314,14 @@ impl Noun for MemberCommand {
                     member.revision = stamp.seq;
                 }
             }
+            Some(Kind::Updated(e)) => {
+                if let Some(member) =
+                    state.members.get_mut(&MemberId(e.member_id)).map(Arc::make_mut)
+                {
+                    member.is_permanent_learner = e.permanent_learner;
+                    member.revision = stamp.seq;
+                }
+            }
             Some(Kind::Removed(e)) => apply_removed(state, MemberId(e.member_id)),
             None => {}
         }
@@ -295,6 +331,7 @@ impl Noun for MemberCommand {
         let id = match &event.kind {
             Some(Kind::Admitted(e)) => e.member_id,
             Some(Kind::Joined(e)) => e.member_id,
+            Some(Kind::Updated(e)) => e.member_id,
             Some(Kind::Removed(e)) => e.member_id,
             None => return Vec::new(),
         };
@@ -304,7 +341,7 @@ impl Noun for MemberCommand {
     fn effects(_: EventOrigin, event: &v1::MemberEvent) -> Effects {
         match &event.kind {
             Some(Kind::Removed(_)) => Effects::FINAL,
-            Some(Kind::Admitted(_) | Kind::Joined(_)) | None => Effects::NONE,
+            Some(Kind::Admitted(_) | Kind::Joined(_) | Kind::Updated(_)) | None => Effects::NONE,
         }
     }
 
@@ -322,7 +359,7 @@ impl Noun for MemberCommand {
                 a.secret_hash.clear();
                 true
             }
-            Some(Kind::Joined(_) | Kind::Removed(_)) | None => false,
+            Some(Kind::Joined(_) | Kind::Removed(_) | Kind::Updated(_)) | None => false,
         }
     }
 
@@ -359,6 +396,7 @@ fn member_row(m: &Member) -> v1::SavedMember {
         node_urls: m.node_urls.to_vec(),
         api_urls: m.api_urls.to_vec(),
         revision: m.revision.0,
+        permanent_learner: m.is_permanent_learner.then_some(true),
         note_key: joined.and_then(|j| j.note_key).map(Vec::from).unwrap_or_default(),
     }
 }
@@ -389,6 +427,7 @@ fn member_of(r: v1::SavedMember) -> Result<Member, Unreadable> {
         joined,
         node_urls: r.node_urls.into(),
         api_urls: r.api_urls.into(),
+        is_permanent_learner: r.permanent_learner.unwrap_or_default(),
         revision: Seq(r.revision),
     })
 }
@@ -547,6 +586,25 @@ fn decide_join(
     }))
 }
 
+fn updated(member_id: u64, permanent_learner: bool) -> Kind {
+    Kind::Updated(v1::MemberUpdated { member_id, permanent_learner })
+}
+
+fn update(
+    state: &State,
+    meta: &Meta,
+    id: MemberId,
+    is_permanent_learner: bool,
+) -> Result<Option<Kind>, Rejection> {
+    let member = state.members.get(&id).ok_or_else(member_unknown)?;
+    check_revision(meta, member.revision)?;
+    if is_permanent_learner && member.admission.is_none() {
+        return Err(member_is_voter(&member.name));
+    }
+    let is_changed = member.is_permanent_learner != is_permanent_learner;
+    Ok(is_changed.then(|| updated(id.0, is_permanent_learner)))
+}
+
 fn remove(state: &State, meta: &Meta, id: MemberId) -> Result<v1::MemberRemoved, Rejection> {
     let member = state.members.get(&id).ok_or_else(member_unknown)?;
     check_revision(meta, member.revision)?;
@@ -630,7 +688,10 @@ fn readmit(
     let (address, version) = (address.to_owned(), version.to_owned());
     let joined = v1::MemberJoined { member_id: new, address, key_sha256, version, note_key };
     let removed = v1::MemberRemoved { member_id: member.id.0 };
-    Ok(vec![Kind::Removed(removed), Kind::Admitted(admitted), Kind::Joined(joined)])
+    let mut kinds = vec![Kind::Removed(removed), Kind::Admitted(admitted), Kind::Joined(joined)];
+    // The host requests its own rebuild, which therefore must not make it eligible for the keys.
+    kinds.extend(member.is_permanent_learner.then(|| updated(new, true)));
+    Ok(kinds)
 }
 
 /// Returns the event for a member's advertised URLs, if they changed.
@@ -755,6 +816,23 @@ mod tests {
             node_urls: own(node),
             api_urls: own(api),
         })
+    }
+
+    #[test]
+    fn a_permanent_learner_stays_one_after_a_rebuild() {
+        let mut world = given();
+        let id = world.joined("m2", 2);
+        world.joined("m3", 3);
+        world.ok(Command::Member(MemberCommand::Update { id, is_permanent_learner: true }));
+        world.ok(Command::Member(MemberCommand::Rebuild {
+            id,
+            key_sha256: [2; 32],
+            secret_hash: [9; 32],
+            address: String::new(),
+            version: "0.6.0".into(),
+        }));
+        let rebuilt = world.state.member_find("m2").unwrap();
+        assert!(rebuilt.id != id && rebuilt.is_permanent_learner);
     }
 
     impl World {

@@ -601,6 +601,8 @@ pub struct Member {
     pub node_urls: Arc<[String]>,
     /// URLs of its admin listener.
     pub api_urls: Arc<[String]>,
+    /// An administrator has ruled out its promotion.
+    pub is_permanent_learner: bool,
     /// Its last event, not counting advertised URLs.
     pub revision: Seq,
 }

@@ -36,7 +36,12 @@ pub(super) fn user_actor(state: &State, command: &CommandEnvelope) -> Option<Act
     let is_user_command = match &command.command {
         Command::Node(c) => !matches!(c, NodeCommand::Register(_) | NodeCommand::Endpoints { .. }),
         Command::Member(c) => {
-            matches!(c, MemberCommand::Admit { .. } | MemberCommand::Remove { .. })
+            matches!(
+                c,
+                MemberCommand::Admit { .. }
+                    | MemberCommand::AdmitLearner { .. }
+                    | MemberCommand::Remove { .. }
+            )
         }
         Command::ApiKey(c) => !matches!(c, ApiKeyCommand::ReportUse { .. }),
         Command::System(_) | Command::Presence(_) => false,

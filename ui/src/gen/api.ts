@@ -76,6 +76,7 @@ import type { LoginRecordList } from "./cvlan/v1/login";
 import type { Member } from "./cvlan/v1/member";
 import type { MemberList } from "./cvlan/v1/member";
 import type { MemberAddRequest } from "./cvlan/v1/member";
+import type { MemberUpdateRequest } from "./cvlan/v1/member";
 import type { MemberAddResponse } from "./cvlan/v1/member";
 import type { LeaderTransferRequest } from "./cvlan/v1/member";
 import type { Node } from "./cvlan/v1/node";
@@ -268,7 +269,7 @@ export const ACCESS_WARNING: AccessWarning = { code: "", kind: "", id: "", name:
 export const ACCESS_WARNING_LIST: AccessWarningList = { items: [] };
 export const ACTIVITY: Activity = { counts: [] };
 export const ACTOR: Actor = { kind: "", id: "", name: "" };
-export const ADDRESS_LIMITS: AddressLimits = { ipv4Only: [], routed: [], routedCount: 0, closedNetworks: [] };
+export const ADDRESS_LIMITS: AddressLimits = { ipv4Only: [], routed: [], routedCount: 0, closedNetworks: [], ipv4Exits: [], ipv6Exits: [] };
 export const API_KEY: ApiKey = { id: "", tenantId: "", name: "", role: "", status: "", revision: "0" };
 export const API_KEY_CREATE_RESPONSE: ApiKeyCreateResponse = { secret: "", shownOnce: false };
 export const API_KEY_LIST: ApiKeyList = { items: [], nextCursor: "" };
@@ -525,6 +526,10 @@ export const memberDelete: Operation<{ member: string }, never, unknown> =
 /** Returns a cluster member. */
 export const memberGet: Operation<{ member: string }, never, Member> =
   { method: "GET", path: "/cluster/members/{member}", defaults: MEMBER };
+
+/** Makes a learner permanent, or allows its promotion. */
+export const memberUpdate: Operation<{ member: string }, MemberUpdateRequest, Member> =
+  { method: "PATCH", path: "/cluster/members/{member}", defaults: MEMBER };
 
 /** Makes a learner a voter. */
 export const memberPromote: Operation<{ member: string }, never, Member> =

@@ -117,7 +117,11 @@ fn cluster_line(cluster: &ClusterStatus) -> String {
     let leader_text =
         leader.map_or_else(|| "NO LEADER".to_owned(), |name| format!("{name} is the leader"));
     let predicate = if voters == 1 { "is a voter" } else { "are voters" };
-    format!("{voters} of {} {predicate}; {leader_text}", plural(members.len(), "member"))
+    let permanent = match members.iter().filter(|member| member.permanent_learner()).count() {
+        0 => String::new(),
+        count => format!(" ({})", plural(count, "permanent learner")),
+    };
+    format!("{voters} of {} {predicate}{permanent}; {leader_text}", plural(members.len(), "member"))
 }
 
 fn context_fields(client: &Client, me: &User) -> Vec<(&'static str, String)> {

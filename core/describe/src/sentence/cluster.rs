@@ -82,6 +82,11 @@ pub(super) fn member(kind: &member_event::Kind) -> Rendered {
             let joined = format!(" joined at {} with version {}", e.address, e.version);
             sentence!(Add, "cluster member ", member_part(e.member_id), joined)
         }
+        Kind::Updated(e) => {
+            let role =
+                if e.permanent_learner { " is a permanent learner" } else { " may become a voter" };
+            sentence!(Change, "cluster member ", member_part(e.member_id), role)
+        }
         Kind::Removed(e) => {
             sentence!(Remove, "cluster member ", member_part(e.member_id), " removed")
         }

@@ -314,6 +314,7 @@ fn sample(method: &Method, path: &str) -> Value {
         ("POST", "/tenants/{t}/api-keys") => json!({"name": "k", "role": "member"}),
         ("POST", "/api-keys") => json!({"name": "k", "role": "auditor"}),
         ("POST", "/cluster/members") => json!({"name": "m2"}),
+        ("PATCH", "/cluster/members/{member}") => json!({"permanentLearner": true}),
         ("POST", "/vrouters") => json!({"name": "v"}),
         ("PATCH", "/vrouters/{vrouter}") => json!({"draining": true}),
         ("PUT", "/tenants/{t}/cvlans/{cvlan}/gateway") => json!({"vrouters": ["edge"]}),

@@ -2,7 +2,7 @@
 //! challenges.
 
 use crate::common::Cluster;
-use cvlan_testkit::{StepCa, until, web_certificate};
+use cvlan_testkit::{Member, StepCa, free_ports, until, web_certificate};
 use serde_json::json;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -31,4 +31,25 @@ async fn one_controller_serves_acme_challenges_for_all() {
     }
     seen.dedup();
     assert_eq!(seen.len(), 1, "one order serves all voters");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_permanent_learner_obtains_its_own_certificate() {
+    let dir = tempfile::tempdir().unwrap();
+    let Some(mut ca) = StepCa::new(dir.path(), json!([{"type": "ACME", "name": "acme"}])) else {
+        return;
+    };
+    ca.start().await;
+    let flags = [
+        "--acme-domain=localhost",
+        &format!("--acme-directory={}/acme/acme/directory", ca.url()),
+        &format!("--acme-ca={}", dir.path().join("root.pem").display()),
+        &format!("--acme-listen=127.0.0.1:{}", ca.challenge_port),
+    ];
+    let mut cluster = Cluster::bootstrap(&[]).await;
+    let request = json!({"name": "far", "permanentLearner": true});
+    let added = cluster.post(0, "/cluster/members", request).await.expect(201);
+    let token = added.body["joinToken"].as_str();
+    let far = Member::start_with(cluster.dir("far"), free_ports(), token, &flags);
+    until("apps trust it", async || web_certificate(far.ports[0], &ca.root_pem).await).await;
 }

@@ -251,6 +251,25 @@ async fn learner_has_no_keys_and_serves_every_request() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_permanent_learner_is_passed_over_and_gets_no_keys() {
+    let mut cluster = two().await;
+    for (name, is_permanent) in [("far", true), ("m3", false)] {
+        let request = json!({"name": name, "permanentLearner": is_permanent});
+        let added = cluster.post(0, "/cluster/members", request).await.expect(201);
+        let member =
+            Member::start(cluster.dir(name), free_ports(), added.body["joinToken"].as_str());
+        cluster.members.push(member);
+        cluster.until_at(0..1, "far has caught up", |c| c["items"][2]["behind"] == "0").await;
+    }
+    let list = cluster.until_at(0..1, "m3 votes", |c| c["items"][3]["voter"] == true).await;
+    assert_eq!(list["items"][2]["permanentLearner"], true, "{list}");
+
+    let promoted = cluster.post(0, "/cluster/members/far/promote", json!({})).await;
+    promoted.problem(409, "member_permanent_learner");
+    assert!(!cluster.members[2].dir.join("keys/cluster").exists());
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn learner_is_not_promoted_before_it_has_the_keys() {
     let mut cluster = two().await;
     // Block the path to which the file would be written.

@@ -192,7 +192,9 @@ function presence(member: Member, own: string, now: number, about: About): Alert
   if (behind <= LAG_MAX) return [];
   const then = voter
     ? "Until it catches up, writes depend on the other voters."
-    : "It can be promoted once it has caught up.";
+    : member.permanentLearner
+      ? "Until it catches up, its machines miss changes."
+      : "It can be promoted once it has caught up.";
   const text = `It is ${plural(behind, "log entry", "log entries")} behind. ${then}`;
   return [about(member, "behind", "warn", `${name} is behind`, text)];
 }

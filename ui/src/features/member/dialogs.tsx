@@ -5,7 +5,7 @@ import type { Member, MemberAddResponse } from "../../api/types";
 import * as api from "../../gen/api";
 import { Commands } from "../../kit/copy";
 import { Dialog, DialogDone, FormDialog, SecretLost } from "../../kit/dialog";
-import { Choice, Field, Select } from "../../kit/field";
+import { Checkbox, Choice, Field, Select } from "../../kit/field";
 import { Dot } from "../../kit/panel";
 import { plural, timeFull } from "../../lib/format";
 import { useNow } from "../../lib/hooks";
@@ -34,6 +34,7 @@ const LIFETIMES = [
 export function MemberAddDialog({ onClose }: { onClose: () => void }) {
   const [name, setName] = useState("");
   const [lifetime, setLifetime] = useState<(typeof LIFETIMES)[number][0]>("3600");
+  const [permanent, setPermanent] = useState(false);
   const [created, setCreated] = useState<MemberAddResponse>();
   const [keys] = useState(keysCreate);
   const refresh = useClusterRefresh();
@@ -47,7 +48,8 @@ export function MemberAddDialog({ onClose }: { onClose: () => void }) {
       ready={name !== ""}
       onClose={onClose}
       onSubmit={async () => {
-        setCreated(await call(api.memberCreate, {}, { body: { name, expiresInSeconds: lifetime }, keys }));
+        const body = { name, expiresInSeconds: lifetime, ...(permanent && { permanentLearner: true }) };
+        setCreated(await call(api.memberCreate, {}, { body, keys }));
         void refresh();
       }}
     >
@@ -65,6 +67,12 @@ export function MemberAddDialog({ onClose }: { onClose: () => void }) {
         required
       />
       <Choice label="Token valid for" value={lifetime} options={LIFETIMES} onChange={setLifetime} />
+      <Checkbox
+        label="Permanent learner"
+        hint="It is never promoted, and does not receive the cluster's keys. For a remote location."
+        checked={permanent}
+        onChange={setPermanent}
+      />
     </FormDialog>
   );
 }
@@ -81,8 +89,9 @@ function JoinToken({ created: { member, joinToken }, name, onClose }: JoinTokenP
     <Dialog title={`Start ${name}`} wide once onClose={onClose}>
       <div className="grid gap-4 px-5 py-4">
         <p role="alert" className="rounded-lg border border-warn/40 bg-warn-wash px-3 py-2 text-warn">
-          The token is shown only once. Keep it secret: its holder can join the cluster and receives the cluster's keys.
-          It is valid for one use{member?.expiresAt && `, until ${timeFull(member.expiresAt)}`}.
+          The token is shown only once. Keep it secret: its holder can join the cluster and receives the cluster's{" "}
+          {member?.permanentLearner ? "data" : "keys"}. It is valid for one use
+          {member?.expiresAt && `, until ${timeFull(member.expiresAt)}`}.
         </p>
         <Field
           label={`Address of ${name} for the other controllers`}

@@ -30,12 +30,13 @@ interface GuideProps {
 
 /** Explains how to grow the cluster to three members. */
 export function HighAvailabilityGuide({ cluster: { members }, mayWrite, onAdd }: GuideProps) {
-  const joined = members.filter(memberIsIn).length;
+  const candidates = members.filter(({ permanentLearner }) => !permanentLearner);
+  const joined = candidates.filter(memberIsIn).length;
   if (joined === 0 || joined >= WANTED) return null;
   const voters = members.filter(({ voter }) => voter).length;
   const { title, why } = TEXTS[joined === 1 ? "one" : voters === 1 ? "follows" : "two"];
   // An admitted member has its join token already.
-  const missing = Math.max(0, WANTED - members.length);
+  const missing = Math.max(0, WANTED - candidates.length);
   const steps: ReactNode[] = [
     <>
       Start <code className="mono">cvlan-api</code> with the token on another host. The controllers must be able to

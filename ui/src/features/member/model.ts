@@ -26,6 +26,9 @@ export const PART_WORDS: Readonly<Record<Part, string>> = {
   expired: "expired",
 };
 
+export const roleWords = (member: Member, part: Part) =>
+  part === "learner" && member.permanentLearner ? "permanent learner" : PART_WORDS[part];
+
 /** False for a member that has a join token and never used it. */
 export const memberIsIn = ({ role, state }: Member) => role !== "" || state === "joined";
 

@@ -4,7 +4,7 @@ import { LAG_MAX, SKEW_ALARM_MS } from "../../gen/constants";
 import { IconButton } from "../../kit/button";
 import { Pill } from "../../kit/panel";
 import { count, millis, remaining, timeFull, versionShort } from "../../lib/format";
-import { memberBehind, memberIsUnreachable, memberPart, memberSkew, PART_WORDS, type Part, skewWords } from "./model";
+import { memberBehind, memberIsUnreachable, memberPart, memberSkew, type Part, roleWords, skewWords } from "./model";
 
 export interface MemberActions {
   onPromote: (member: Member) => void;
@@ -114,7 +114,7 @@ function Row({ member, own, now, actions }: RowProps) {
           >
             {member.name}
           </span>
-          <Pill tone={isUnreachable ? "bad" : TONES[part]}>{PART_WORDS[part]}</Pill>
+          <Pill tone={isUnreachable ? "bad" : TONES[part]}>{roleWords(member, part)}</Pill>
           {member.id === own && (
             <span className="shrink-0 text-2xs text-muted" title="This controller serves this page">
               {" "}
@@ -186,7 +186,7 @@ function Actions({ member, part, actions }: { member: Member; part: Part; action
   const { name } = member;
   return (
     <span className="flex justify-end">
-      {part === "learner" && (
+      {part === "learner" && !member.permanentLearner && (
         <IconButton icon="check" label={`Promote ${name} to voter`} onClick={() => actions.onPromote(member)} />
       )}
       {part === "voter" && (

@@ -43,6 +43,7 @@ fn role(member: &Member) -> &str {
         // A voter waits only if its log is an outdated copy.
         "follower" if !member.waits.is_empty() => "needs rebuild",
         "follower" => "voter",
+        "learner" if member.permanent_learner() => "permanent learner",
         role => role,
     }
 }
@@ -62,6 +63,7 @@ mod tests {
                 "needs rebuild",
             ),
             (json!({"role": "learner", "state": "joined"}), "learner"),
+            (json!({"role": "learner", "permanentLearner": true}), "permanent learner"),
             (json!({"role": "", "state": "admitted"}), "admitted"),
         ] {
             assert_eq!(role(&serde_json::from_value(item).unwrap()), wanted);

@@ -15,12 +15,16 @@ use crate::failure::{Failure, secret_lost};
 use crate::output::cell::Cell;
 use crate::output::print::{Format, document, lines, print_message};
 use crate::output::prompt::confirm;
+use clap::builder::BoolishValueParser;
 use clap::{Args, Subcommand};
 use cvlan_core::member::join_token_parse;
 use cvlan_operations::{
     ClusterReadmit, LeaderTransfer, MemberCreate, MemberDelete, MemberList, MemberPromote,
+    MemberUpdate,
 };
-use cvlan_proto::v1::{LeaderTransferRequest, Member, MemberAddRequest, ReadmitRequest};
+use cvlan_proto::v1::{
+    LeaderTransferRequest, Member, MemberAddRequest, MemberUpdateRequest, ReadmitRequest,
+};
 
 /// Cluster subcommands.
 #[derive(Subcommand)]
@@ -39,6 +43,15 @@ pub enum Verb {
     Status,
     /// Add a controller; prints its join token once
     Add(Add),
+    /// Keep a learner from being promoted, or allow its promotion
+    Update {
+        /// Name or id of the controller
+        #[arg(add = crate::complete::targets())]
+        target: String,
+        /// Whether it stays a learner, without a vote or the cluster's keys
+        #[arg(long, value_name = "on|off", required = true, value_parser = BoolishValueParser::new(), hide_possible_values = true)]
+        permanent_learner: Option<bool>,
+    },
     /// Remove a controller permanently; rejected if too few voters would remain
     #[command(after_help = "\
 To replace a failed cluster member:
@@ -95,6 +108,9 @@ pub struct Add {
     /// Lifetime of the join token: 60s to 7d
     #[arg(long, value_name = "TIME", default_value = "1h", value_parser = parse_seconds)]
     expires: u64,
+    /// Never promote it, so that it does not vote or receive the cluster's keys
+    #[arg(long)]
+    permanent_learner: bool,
 }
 
 impl Verb {
@@ -140,6 +156,11 @@ impl Verb {
                 ));
                 Ok(())
             }
+            Self::Update { target, permanent_learner } => {
+                let member = Member::find_exact(client, None, &target).await?.id();
+                let request = MemberUpdateRequest { permanent_learner };
+                NOUN.row(global, &client.call(MemberUpdate { member }, &request).await?)
+            }
             Self::Promote(Target { target }) => {
                 let member = Member::find_exact(client, None, &target).await?.id();
                 NOUN.row(global, &client.fetch(MemberPromote { member }).await?)
@@ -163,7 +184,11 @@ fn is_loopback(address: &str) -> bool {
 
 impl Add {
     async fn run(self, client: &mut Client, global: &Global) -> Result<(), Failure> {
-        let request = MemberAddRequest { name: self.name, expires_in_seconds: self.expires };
+        let request = MemberAddRequest {
+            name: self.name,
+            expires_in_seconds: self.expires,
+            permanent_learner: self.permanent_learner.then_some(true),
+        };
         let created = client.call(MemberCreate, &request).await?;
         let token = created.message.join_token;
         let member = created.message.member.unwrap_or_default();

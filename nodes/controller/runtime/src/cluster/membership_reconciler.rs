@@ -9,7 +9,7 @@
 //! It also saves the members' addresses in keys/ for a member that loses its log, and logs the
 //! remedy once if the state diverges. Every step is idempotent, and failed steps are retried. A
 //! member that would make the number of voters even stays a learner: it would raise the quorum
-//! without adding fault tolerance.
+//! without adding fault tolerance. A permanent learner is never promoted.
 
 use crate::Log;
 use crate::base::problem::Problem;
@@ -19,6 +19,7 @@ use crate::security::ca::Host;
 use crate::security::cluster_keys::ClusterKeyStore;
 use crate::security::key_files::Keys;
 use cvlan_core::State;
+use cvlan_core::id::MemberId;
 use cvlan_raft::{MemberError, Status};
 use http::StatusCode;
 use parking_lot::Mutex;
@@ -62,8 +63,8 @@ pub enum Step {
 pub struct RaftMember {
     pub address: String,
     pub voter: bool,
-    /// It is responsive and close to the leader, so it could be promoted.
-    pub caught_up: bool,
+    /// It is responsive, close to the leader, and not a permanent learner.
+    pub is_promotable: bool,
 }
 
 /// Plans the next steps. `log` holds the log's members with their announced addresses, and `raft`
@@ -81,7 +82,7 @@ pub fn steps(
     steps.extend(raft.keys().find(|id| !log.contains_key(id)).map(|id| Step::Remove(*id)));
     if steps.is_empty() {
         let voters = raft.values().filter(|m| m.voter).count();
-        let ready = raft.iter().filter(|(_, m)| !m.voter && m.caught_up).map(|(id, _)| *id);
+        let ready = raft.iter().filter(|(_, m)| !m.voter && m.is_promotable).map(|(id, _)| *id);
         // Members whose promotion failed are tried only if there are no others. They then go first,
         // because promoting only one of a pair is useless.
         let (failed, mut chosen): (Vec<u64>, Vec<u64>) = ready.partition(|id| has_failed(*id));
@@ -136,10 +137,23 @@ pub async fn promote(
     }
     if !members.voters.iter().any(|set| set.contains(&id)) {
         let secrets = cluster_keys.require()?;
-        log.promotable(id).await?;
+        let caught_up = log.promotable(id).await;
+        // The setting may have changed during that request.
+        check_promotion(&log.head().state, id)?;
+        caught_up?;
         hand_over_keys(log, transport, &secrets, id).await?;
     }
     Ok(log.promote(id).await?)
+}
+
+fn check_promotion(state: &State, id: u64) -> Result<(), Problem> {
+    let member = state.members.get(&MemberId(id)).filter(|it| it.is_permanent_learner);
+    let Some(name) = member.map(|it| &it.name) else { return Ok(()) };
+    let detail = format!(
+        "{name} is a permanent learner; to let it vote and receive the cluster's keys, first run \
+         `cvlanctl cluster update {name} --permanent-learner off`"
+    );
+    Err(Problem::new(StatusCode::CONFLICT, "member_permanent_learner", detail))
 }
 
 /// Announced addresses at which members are unreachable. Raft keeps the previous ones. Adopting
@@ -338,7 +352,7 @@ fn pending_steps(
         let member = RaftMember {
             address: address.clone(),
             voter: voters.contains(id),
-            caught_up: caught_up(&status, *id),
+            is_promotable: caught_up(&status, *id) && check_promotion(&head.state, *id).is_ok(),
         };
         (*id, member)
     });
@@ -363,8 +377,11 @@ mod tests {
         let member = |word: &str| {
             let (word, address) = word.split_once('=').unwrap_or((word, "a"));
             let (id, kind) = word.split_at(word.len() - 1);
-            let member =
-                RaftMember { address: address.into(), voter: kind == "v", caught_up: kind == "l" };
+            let member = RaftMember {
+                address: address.into(),
+                voter: kind == "v",
+                is_promotable: kind == "l",
+            };
             (id.parse().unwrap(), member)
         };
         text.split_whitespace().map(member).collect()

@@ -87,7 +87,7 @@ async fn request(
 }
 
 /// Responds to a challenge that any voter requested. A learner has no keys, so it forwards the
-/// request to a voter.
+/// request to a voter, except during an order of its own.
 pub async fn challenge_response(
     app: &App,
     client: &Client,
@@ -101,15 +101,16 @@ pub async fn challenge_response(
         let detail = "unknown ACME challenge; add the domain to --acme-domain";
         Problem::not_found("challenge_not_found", detail).into_response()
     };
-    if app.security.web_cert.is_none() {
-        return unknown();
-    }
+    let Some(web_cert) = &app.security.web_cert else { return unknown() };
     let token = uri.path().strip_prefix(PATH).unwrap_or_default();
-    match app.security.cluster_keys.get() {
-        Some(secrets) => {
-            let challenge_response =
-                AcmeAccount::derive(&secrets.cluster).and_then(|own| own.key_authorization(token));
-            challenge_response.map_or_else(unknown, IntoResponse::into_response)
+    let account = if web_cert.is_ordering() && !app.is_keyed_voter() {
+        AcmeAccount::derive_own(&app.security.keys)
+    } else {
+        app.security.cluster_keys.get().and_then(|secrets| AcmeAccount::derive(&secrets.cluster))
+    };
+    match account {
+        Some(account) => {
+            account.key_authorization(token).map_or_else(unknown, IntoResponse::into_response)
         }
         None => {
             let forward = Forward {

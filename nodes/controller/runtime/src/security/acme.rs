@@ -2,6 +2,7 @@
 //!
 //! Each voter derives the same account key from the cluster key. An HTTP-01 response consists of
 //! the challenge's token and that key's thumbprint, so any voter can respond for any other.
+//! A permanent learner has its own account, so it cannot obtain a certificate for a voter's name.
 
 use crate::security::ca::{CaError, Host, LiveCertificate, server_read};
 use crate::security::cluster_keys::purpose;
@@ -191,6 +192,10 @@ impl WebCertificate {
         *self.order.lock() = order;
     }
 
+    pub fn is_ordering(&self) -> bool {
+        self.order.lock().is_running
+    }
+
     /// Returns the response of `member` to another voter; `None` if that voter has different
     /// settings.
     pub fn share(
@@ -279,6 +284,11 @@ impl AcmeAccount {
         let jwk = format!(r#"{{"crv":"P-256","kty":"EC","x":"{x}","y":"{y}"}}"#);
         let thumbprint = URL_SAFE_NO_PAD.encode(Sha256::digest(jwk));
         Some(Self { key: PrivatePkcs8KeyDer::from(key), thumbprint })
+    }
+
+    /// Derives a learner's account from a key that only its own host has.
+    pub fn derive_own(keys: &Keys) -> Option<Self> {
+        Self::derive(&ClusterKey::new("own", keys.note_key().ok()??))
     }
 
     /// Returns the key authorization (RFC 8555, section 8.1); `None` if the token is invalid.

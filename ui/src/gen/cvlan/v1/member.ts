@@ -67,7 +67,11 @@ export interface Member {
   /** Why it is not yet a voter although it is eligible; only the leader knows this. */
   waits: string;
   /** The creator of its join token; present only until it has joined. */
-  createdBy?: Maker | undefined;
+  createdBy?:
+    | Maker
+    | undefined;
+  /** Present if it stays a learner: it is never promoted, and receives no cluster keys. */
+  permanentLearner?: boolean | undefined;
 }
 
 /** MemberList lists all members, sorted by id. */
@@ -82,6 +86,14 @@ export interface MemberAddRequest {
   name: string;
   /** Lifetime of the join token, 60 s to 7 days. Defaults to one hour. */
   expiresInSeconds: string;
+  /** As in Member. Needs feature level 12. */
+  permanentLearner?: boolean | undefined;
+}
+
+/** MemberUpdateRequest is the body of PATCH cluster/members/{member}. */
+export interface MemberUpdateRequest {
+  /** As in Member; absent leaves it unchanged. Needs feature level 12. */
+  permanentLearner?: boolean | undefined;
 }
 
 /** MemberAddResponse is the only response that contains the join token. */
@@ -257,7 +269,11 @@ export interface VoterQuestion {
     | Uint8Array
     | undefined;
   /** Between members: what does this member's backup directory have? The response body is a BackupStatus, or empty. */
-  backupStatus?: boolean | undefined;
+  backupStatus?:
+    | boolean
+    | undefined;
+  /** A node's id. The response body is its length-delimited LockReport, or empty if this member has none. */
+  lockReport?: string | undefined;
 }
 
 /**
@@ -372,6 +388,7 @@ export interface MemberEvent {
   admitted?: MemberAdmitted | undefined;
   joined?: MemberJoined | undefined;
   removed?: MemberRemoved | undefined;
+  updated?: MemberUpdated | undefined;
 }
 
 /** MemberAdmitted allows a controller to join the cluster once. */
@@ -397,6 +414,12 @@ export interface MemberJoined {
    * did not sign.
    */
   noteKey: Uint8Array;
+}
+
+/** MemberUpdated records whether a member may be promoted. Since feature level 12. */
+export interface MemberUpdated {
+  memberId: string;
+  permanentLearner: boolean;
 }
 
 /** MemberRemoved ends a membership. The id is never reused. */

@@ -394,7 +394,7 @@ export interface Chain {
     | undefined;
   /** The queried ports, as in PolicyExplanation.asked. */
   asked: string;
-  /** The controller knows of nothing that blocks the traffic. */
+  /** The controller knows of nothing that blocks the traffic, and each locked end has confirmed that it admits it. */
   passes: boolean;
   /** A human-readable summary, one sentence. */
   summary: string;

@@ -349,6 +349,7 @@ export interface SavedMember {
   apiUrls: string[];
   revision: string;
   noteKey: Uint8Array;
+  permanentLearner?: boolean | undefined;
 }
 
 /** SavedUsedKey is a caller's Idempotency-Key and the request that used it. */

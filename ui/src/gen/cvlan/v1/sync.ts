@@ -521,6 +521,10 @@ export interface AddressLimits {
   routedCount: number;
   /** The public networks of an exit node that it does not count as the internet. An unlocked machine reports them too. */
   closedNetworks: string[];
+  /** Ids of the admitted exit nodes for which the file lists 0.0.0.0/0. */
+  ipv4Exits: string[];
+  /** The same for ::/0. */
+  ipv6Exits: string[];
 }
 
 /** SshReport is a machine's own report on SSH by identity. */

@@ -63,7 +63,7 @@ static HANDLERS: LazyLock<Vec<Handler>> = LazyLock::new(|| handlers![
     webhook::list, webhook::create, webhook::get, webhook::update, webhook::test, delete::<v1::Webhook>,
 
     openapi::serve, system::status, support::files, export::backup,
-    member::list, member::add, member::get, member::remove, member::promote, member::transfer,
+    member::list, member::add, member::get, member::update, member::remove, member::promote, member::transfer,
     ca::status, ca::replace, ca::retire, ca::readmit, cluster_key::replace,
     vrouter::list, vrouter::add, vrouter::get, vrouter::update, delete::<v1::VRouter>,
 

@@ -8,7 +8,10 @@ use crate::service::maintenance::warnings;
 use cvlan_core::auth::access::{Permission, permit};
 use cvlan_core::id::{MemberId, TenantId};
 use cvlan_core::machine::present_ms;
-use cvlan_core::member::{Member, MemberCommand, join_token_encode, member_unknown, secret_hash};
+use cvlan_core::member::{
+    Member, MemberCommand, join_token_encode, member_is_voter, member_unknown, secret_hash,
+};
+use cvlan_core::rules::LEVEL_12;
 use cvlan_core::{Actor, Command, State};
 use cvlan_operations as op;
 use cvlan_proto::v1;
@@ -116,6 +119,8 @@ pub fn describe(app: &App, head: &Head<State>, status: &Status, member: &Member)
     v1::Member {
         role: role.to_owned(),
         voter: is_voter,
+        // A promotion that was already under way may have overtaken the setting.
+        permanent_learner: item.permanent_learner.filter(|_| !is_voter),
         heard_ms: if is_self { Some(0) } else { peer.and_then(|p| p.last_response_ms) },
         skew_ms: if is_self { Some(0) } else { peer.and_then(|p| p.skew_ms) },
         waits: match lost {
@@ -140,10 +145,14 @@ pub async fn add(Call { cx, body, .. }: Call<op::MemberCreate>) -> Reply<v1::Mem
     let secret = bytes::<32>();
     let life_s =
         if body.expires_in_seconds == 0 { JOIN_TOKEN_LIFETIME_S } else { body.expires_in_seconds };
-    let command = MemberCommand::Admit {
-        name: body.name,
-        secret_hash: secret_hash(&secret),
-        life_ms: life_s.saturating_mul(1000),
+    let name = body.name;
+    let secret_hash = secret_hash(&secret);
+    let life_ms = life_s.saturating_mul(1000);
+    let command = if body.permanent_learner == Some(true) {
+        app.require_level(LEVEL_12)?;
+        MemberCommand::AdmitLearner { name, secret_hash, life_ms }
+    } else {
+        MemberCommand::Admit { name, secret_hash, life_ms }
     };
     let response = app.write(cx.caller()?, Command::Member(command)).await?;
     let id = MemberId(response.first_seq.0);
@@ -159,6 +168,23 @@ pub async fn add(Call { cx, body, .. }: Call<op::MemberCreate>) -> Reply<v1::Mem
         shown_once: false,
         ..body
     }))
+}
+
+/// Makes a learner permanent, or allows its promotion.
+pub async fn update(Call { cx, path, body }: Call<op::MemberUpdate>) -> Reply<v1::Member> {
+    let app = &cx.app;
+    let member = find_authorized(app, cx.caller()?, &path.member).await?;
+    app.require_level(LEVEL_12)?;
+    let id = member.id;
+    let is_permanent_learner = body.permanent_learner.unwrap_or(member.is_permanent_learner);
+    if is_permanent_learner && app.log.head().members.voters.iter().any(|set| set.contains(&id.0)) {
+        return Err(member_is_voter(&member.name).into());
+    }
+    let command = MemberCommand::Update { id, is_permanent_learner };
+    let response = app.write(cx.caller()?, Command::Member(command)).await?;
+    let body = describe_by_id(app, id)?;
+    let revision = body.revision;
+    Ok(app.written(&response, body).revision(revision))
 }
 
 /// The addresses that the cluster members advertise.

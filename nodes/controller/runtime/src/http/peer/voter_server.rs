@@ -491,6 +491,7 @@ mod tests {
                 joined: Some(joined),
                 node_urls: [].into(),
                 api_urls: api_urls.into(),
+                is_permanent_learner: false,
                 revision: Seq(1),
             };
             (MemberId(id), Arc::new(member))

@@ -49,14 +49,21 @@ pub async fn run_renewal(app: Arc<App>, web_cert: Arc<WebCertificate>) {
         backoff: web_cert.settings.initial_retry_delay,
     };
     loop {
-        // Learners have no keys. They serve the cluster's own certificate.
-        let secrets = app.security.cluster_keys.require_voter(&app.log).ok();
-        let wait = match secrets.and_then(|secrets| AcmeAccount::derive(&secrets.cluster)) {
+        let wait = match select_account(&app) {
             Some(account) => renewal.step(&account).await,
             None => VOTER_CHECK_INTERVAL,
         };
         sleep(wait).await;
     }
+}
+
+/// A learner that awaits its promotion has no account, and serves the cluster's own certificate.
+fn select_account(app: &App) -> Option<AcmeAccount> {
+    if let Ok(secrets) = app.security.cluster_keys.require_voter(&app.log) {
+        return AcmeAccount::derive(&secrets.cluster);
+    }
+    app.log.head().state.members.get(&app.member).filter(|own| own.is_permanent_learner)?;
+    AcmeAccount::derive_own(&app.security.keys)
 }
 
 struct Renewal<'a> {
@@ -158,6 +165,9 @@ impl Renewal<'_> {
     /// The responses of voters with the same ACME settings. Voters of earlier versions reject the
     /// request.
     async fn query_voters(&self) -> Vec<SharedCertificate> {
+        if !self.app.is_keyed_voter() {
+            return Vec::new();
+        }
         let (directory, names) =
             (self.web_cert.settings.directory.clone(), self.web_cert.settings.names.clone());
         let request = Kind::WebCertificate(WebCertificateRequest { directory, names });
