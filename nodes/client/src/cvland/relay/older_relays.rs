@@ -3,13 +3,9 @@
 //! Such a relay is split if it has no link to another relay that this machine reaches. Agents of 0.5 leave
 //! a split relay for the hashed order, so this machine has to meet them there.
 
-use super::probe::{Prober, Report};
+use super::probe::{Prober, Report, UNLINKED_HEADER};
 use super::ranking::ROUND_INTERVAL;
 use cvlan_link::controller::ControllerUrl;
-use reqwest::header::HeaderMap;
-
-/// Lists the URLs of the controllers to which a relay has no link. Only a relay before 0.5 omits it.
-const UNLINKED_HEADER: &str = "cvlan-unlinked";
 
 impl Prober {
     /// Returns true if one of these relays is older than 0.5, and thus reports no broken link.
@@ -52,41 +48,5 @@ impl Prober {
             }
         }
         Some(shared)
-    }
-}
-
-/// A relay that does not report its links counts as having none.
-pub(super) fn parse_unlinked(headers: &HeaderMap, all: &[ControllerUrl]) -> Vec<ControllerUrl> {
-    let Some(listed) = headers.get(UNLINKED_HEADER).and_then(|it| it.to_str().ok()) else {
-        return all.to_vec();
-    };
-    let urls = listed.split_whitespace().filter_map(|it| it.parse::<ControllerUrl>().ok());
-    urls.filter(|it| all.contains(it)).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use reqwest::header::HeaderValue;
-
-    const ALL: &str = "https://a.example https://b.example";
-
-    fn urls(text: &str) -> Vec<ControllerUrl> {
-        text.split_whitespace().map(|url| url.parse().unwrap()).collect()
-    }
-
-    #[test]
-    fn a_relay_without_a_report_has_no_links() {
-        for (report, expected) in [
-            (None, ALL),
-            (Some(""), ""),
-            (Some("https://b.example https://unknown.example"), "https://b.example"),
-        ] {
-            let mut headers = HeaderMap::new();
-            if let Some(report) = report {
-                headers.insert(UNLINKED_HEADER, HeaderValue::from_static(report));
-            }
-            assert_eq!(parse_unlinked(&headers, &urls(ALL)), urls(expected), "{report:?}");
-        }
     }
 }

@@ -5,7 +5,6 @@
 //! authenticates, which would replace the machine's relay connection.
 
 use super::has_route;
-use super::older_relays::parse_unlinked;
 use super::ranking::{PROBES_PER_ROUND, Survey};
 use crate::controller_udp::{self, ATTEMPTS};
 use cvlan_base::net::relay::{PATH, STATUS_HEADER, STATUS_ROUTING, STATUS_STALLED};
@@ -22,6 +21,8 @@ use tokio::time::Instant;
 
 /// Timeout for a request, including the connection that it may have to open.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// Lists the URLs of the controllers to which a relay has no link. Only a relay before 0.5 omits it.
+pub(super) const UNLINKED_HEADER: &str = "cvlan-unlinked";
 
 const OPTIONS: HttpsOptions = HttpsOptions {
     user_agent: concat!("cvlan/", env!("CARGO_PKG_VERSION")),
@@ -103,6 +104,15 @@ impl Prober {
     }
 }
 
+/// A relay that does not report its links counts as having none.
+fn parse_unlinked(headers: &HeaderMap, all: &[ControllerUrl]) -> Vec<ControllerUrl> {
+    let Some(listed) = headers.get(UNLINKED_HEADER).and_then(|it| it.to_str().ok()) else {
+        return all.to_vec();
+    };
+    let urls = listed.split_whitespace().filter_map(|it| it.parse::<ControllerUrl>().ok());
+    urls.filter(|it| all.contains(it)).collect()
+}
+
 async fn stun_round_trip(at: SocketAddr) -> Option<Duration> {
     let socket = controller_udp::socket().await.ok()?;
     let mut times = Vec::new();
@@ -115,4 +125,31 @@ async fn stun_round_trip(at: SocketAddr) -> Option<Duration> {
         }
     }
     times.into_iter().min()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use reqwest::header::HeaderValue;
+
+    const ALL: &str = "https://a.example https://b.example";
+
+    fn urls(text: &str) -> Vec<ControllerUrl> {
+        text.split_whitespace().map(|url| url.parse().unwrap()).collect()
+    }
+
+    #[test]
+    fn a_relay_without_a_report_has_no_links() {
+        for (report, expected) in [
+            (None, ALL),
+            (Some(""), ""),
+            (Some("https://b.example https://unknown.example"), "https://b.example"),
+        ] {
+            let mut headers = HeaderMap::new();
+            if let Some(report) = report {
+                headers.insert(UNLINKED_HEADER, HeaderValue::from_static(report));
+            }
+            assert_eq!(parse_unlinked(&headers, &urls(ALL)), urls(expected), "{report:?}");
+        }
+    }
 }
