@@ -1,20 +1,24 @@
 //! Tests that a controller's memory levels off while ephemeral machines come and go.
 //!
-//! Two caches of 16 MiB would still be filling after 10,000 machines, and would hide a leak. The test shrinks the one of
-//! the newest log entries, and subtracts SQLite's. It measures its whole process, so nextest has to run it.
+//! The controller has its default caches: 16 MiB of the newest log entries, and as much of SQLite's pages. About
+//! 45,000 machines fill them. The test measures its whole process, so nextest has to run it.
 
-use crate::common::{Controller, Machine, options};
+use crate::common::{Controller, Machine};
 use crate::scopes::scoped_key;
 use cvlan_runtime::service::agents::register::discover;
 use cvlan_testkit::request_as;
 use futures_util::{StreamExt, stream};
 use serde_json::json;
 
-const ROUNDS: u64 = 20;
+const ROUNDS: u64 = 116;
+/// The rounds of the last 10,000 machines.
+const LEVEL_ROUNDS: u64 = 20;
+/// The bound that docs/reference/sizing.md states.
+const GROWTH_BYTES_MAX: u64 = 64 << 20;
 const MACHINES_PER_ROUND: u64 = 500;
 const CONCURRENT_MACHINES: usize = 8;
 /// A machine leaves an address in quarantine for ten minutes, and the hashes of its events until they fill a file of 2 MiB.
-const BYTES_PER_MACHINE_MAX: u64 = 512;
+const BYTES_PER_MACHINE_MAX: u64 = 256;
 
 /// Enrols a machine, waits for its network map, and lets it leave.
 async fn come_and_go(controller: &Controller, token: &str, number: u64) {
@@ -39,12 +43,7 @@ fn anonymous_bytes() -> u64 {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn memory_levels_off_while_ephemeral_machines_come_and_go_in_soak() {
-    let controller = Controller::with(|dir| {
-        let mut options = options(dir);
-        options.log_limits.tail_bytes = 256 << 10;
-        options
-    })
-    .await;
+    let controller = Controller::new().await;
     let admin = controller.admin().await;
     admin.post("/tenants", json!({"slug": "acme"})).await.expect(201);
     admin
@@ -69,15 +68,13 @@ async fn memory_levels_off_while_ephemeral_machines_come_and_go_in_soak() {
         let id = created["token"]["id"].as_str().unwrap();
         ci.delete(&format!("/tenants/acme/tokens/{id}")).await.expect(204);
 
-        let views_bytes = controller.dir.path().join("views.db").metadata().unwrap().len();
-        let bytes = anonymous_bytes() - views_bytes;
+        let bytes = anonymous_bytes();
         println!("{end} machines: {} KiB", bytes / 1024);
         samples.push(bytes);
     }
-    // A leak shows in every round, but the allocator's bursts do not. The first half is the warm-up.
-    let rounds = samples.windows(2).skip(samples.len() / 2);
-    let mut growth: Vec<_> =
-        rounds.map(|it| it[1].saturating_sub(it[0]) / MACHINES_PER_ROUND).collect();
-    growth.sort_unstable();
-    assert!(growth[growth.len() / 2] <= BYTES_PER_MACHINE_MAX, "bytes per machine: {growth:?}");
+    let growth = |rounds: u64| {
+        samples[samples.len() - 1].saturating_sub(samples[samples.len() - 1 - rounds as usize])
+    };
+    assert!(growth(ROUNDS - 1) <= GROWTH_BYTES_MAX);
+    assert!(growth(LEVEL_ROUNDS) <= LEVEL_ROUNDS * MACHINES_PER_ROUND * BYTES_PER_MACHINE_MAX);
 }
