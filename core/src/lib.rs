@@ -51,7 +51,9 @@ pub mod testing;
 #[cfg(test)]
 mod tests;
 
-pub use cvlan_base::{flows, id, kind, machine, name, net, rejection, released_text, rng, version};
+pub use cvlan_base::{
+    flows, id, kind, machine, name, net, rejection, relay_report, released_text, rng, version,
+};
 pub use effects::Effects;
 pub use meta::{Actor, Meta};
 pub use nouns::*;

@@ -21,6 +21,7 @@ pub mod node;
 pub mod policy;
 pub mod presence;
 pub mod provider;
+pub mod relay;
 pub mod rollout;
 pub mod route;
 pub mod site;
@@ -40,7 +41,8 @@ use crate::auth::forward_policy::TrustedSender;
 use crate::crypto::cluster_key::Secret;
 use crate::effects::{Effects, EventOrigin};
 use crate::event::{
-    DETAILS_LEVEL, FIRST_LEVEL, Fact, GATEWAYS_LEVEL, LEVEL_7, LEVEL_8, LEVEL_9, Stamp, tenant_of,
+    DETAILS_LEVEL, FIRST_LEVEL, Fact, GATEWAYS_LEVEL, LEVEL_7, LEVEL_8, LEVEL_9, LEVEL_12, Stamp,
+    tenant_of,
 };
 use crate::id::{CvlanId, Key, TenantId};
 use crate::idempotency;
@@ -270,4 +272,6 @@ nouns! {
     Name: name::NameCommand from LEVEL_8,
     /// Webhooks.
     Webhook: webhook::WebhookCommand from LEVEL_9,
+    /// Stand-alone relays.
+    Relay: relay::RelayCommand from LEVEL_12,
 }

@@ -349,6 +349,8 @@ const ALL_EVENTS: &[&str] = &[
     "providerCreated",
     "providerDeleted",
     "providerUpdated",
+    "relayAdded",
+    "relayRemoved",
     "rolloutCreated",
     "rolloutFinished",
     "rolloutProgressed",

@@ -203,6 +203,9 @@ def change_cluster(admin: Client, programs: Programs) -> None:
     until("the second controller leads", lambda: admin.send("leaderTransfer", {"to": "second"}).ok)
     until("the first controller leads", lambda: admin.send("leaderTransfer", {"to": "1"}).ok)
     second.call("memberDelete")
+    admin.call("relayCreate", {"name": "spare", "endpoints": ["192.0.2.2"]})
+    admin.with_path(relay="spare").call("relayGet")
+    admin.with_path(relay="spare").call("relayDelete")
     admin.call("clusterReadmit", {"all": True})
     # The open connection outlives the certificate that it was verified with.
     admin.call("caRotate")

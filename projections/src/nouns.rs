@@ -81,6 +81,7 @@ macro_rules! tables {
                 Key::Member(_)
                 | Key::Provider(..)
                 | Key::Vrouter(_)
+                | Key::Relay(_)
                 | Key::Gateway(..)
                 | Key::Site(..)
                 | Key::Rollout(..)

@@ -8,7 +8,7 @@ use crate::failure::Failure;
 use cvlan_proto::v1;
 
 /// Resource types that have names, events and a history.
-pub const NOUNS: [Kind; 15] = [
+pub const NOUNS: [Kind; 16] = [
     v1::Tenant::KIND,
     v1::Cvlan::KIND,
     v1::Node::KIND,
@@ -24,6 +24,7 @@ pub const NOUNS: [Kind; 15] = [
     v1::DnsName::KIND,
     v1::DnsDomain::KIND,
     v1::Webhook::KIND,
+    v1::StandaloneRelay::KIND,
 ];
 
 /// The tenant that owns resources of this type; `None` for those of the cluster.
@@ -34,7 +35,7 @@ pub async fn owner(
     is_global: bool,
 ) -> Result<Option<String>, Failure> {
     match kind.name {
-        "tenant" | "member" | "vrouter" => Ok(None),
+        "tenant" | "member" | "vrouter" | "relay" => Ok(None),
         "user" | "provider" if is_global || client.tenant(global).is_empty() => Ok(None),
         "api-key" if is_global => Ok(None),
         _ => client.select_tenant(global).await.map(Some),

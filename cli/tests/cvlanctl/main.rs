@@ -30,6 +30,7 @@ mod policy_import;
 mod policy_logins;
 mod proof;
 mod provider;
+mod relay;
 mod restart;
 mod revert;
 mod revocations;

@@ -143,6 +143,19 @@ impl FromStr for MemberId {
     }
 }
 
+/// A stand-alone relay: the seq of the event that added it.
+pub type RelayId = u64;
+
+impl AuditId for RelayId {
+    fn to_uuid(self) -> Uuid {
+        Uuid::from_u128(u128::from(self))
+    }
+
+    fn from_uuid(id: Uuid) -> Option<Self> {
+        Self::try_from(id.as_u128()).ok()
+    }
+}
+
 /// An event's sequence number, from 1; 0 is the state before the first event.
 #[derive(
     Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize,

@@ -1,8 +1,8 @@
 //! The table of the kinds of resource. The controller and `cvlanctl` read it, and `make gen` writes it for the web UI.
 
 use crate::id::{
-    ApiKeyId, AuditId, CvlanId, GroupId, MemberId, NameId, NodeId, ProviderId, RolloutId, RouteId,
-    SiteId, TenantId, TokenId, UserId, VRouterId, WebhookId,
+    ApiKeyId, AuditId, CvlanId, GroupId, MemberId, NameId, NodeId, ProviderId, RelayId, RolloutId,
+    RouteId, SiteId, TenantId, TokenId, UserId, VRouterId, WebhookId,
 };
 use uuid::Uuid;
 
@@ -34,6 +34,8 @@ impl Owner for TenantId {
 impl Owner for MemberId {}
 
 impl Owner for VRouterId {}
+
+impl Owner for RelayId {}
 
 macro_rules! kinds {
     ($(
@@ -124,6 +126,8 @@ kinds! {
     /// A custom DNS record or a split DNS domain.
     Name(NameId in TenantId): "name", "name", "names", Nothing;
     Webhook(WebhookId in TenantId): "webhook", "webhook", "webhooks", Account;
+    /// A stand-alone relay. Its key gives access to no network.
+    Relay(RelayId): "relay", "relay", "cluster/relays", Nothing;
 }
 
 impl Key {
@@ -154,7 +158,7 @@ mod tests {
             let key = kind.key(tenant, id).unwrap();
             let owner = match kind {
                 KeyKind::Tenant | KeyKind::Policy => TenantId(id),
-                KeyKind::Member | KeyKind::Vrouter => TenantId::default(),
+                KeyKind::Member | KeyKind::Vrouter | KeyKind::Relay => TenantId::default(),
                 _ => tenant,
             };
             let row = (KeyKind::parse(key.noun()), key.tenant(), key.uuid());

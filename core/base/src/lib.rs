@@ -19,6 +19,7 @@ pub mod name;
 pub mod net;
 pub mod policy;
 pub mod rejection;
+pub mod relay_report;
 pub mod released_text;
 pub mod rng;
 pub mod sync;

@@ -1,4 +1,4 @@
-//! Controllers, vrouters, the cluster's keys and backups.
+//! Controllers, vrouters, relays, the cluster's keys and backups.
 
 use crate::declaration::*;
 
@@ -38,6 +38,14 @@ operations! {
     SupportFilesGet: GET(Live) "/cluster/support" Requires(ClusterRead, Cluster), () => OK ();
     /// Streams a backup of the log.
     BackupGet: GET(Live) "/cluster/backup" Requires(ClusterWrite, Cluster), () => BACKUP BackupRecord [query: query::BACKUP];
+    /// Lists the stand-alone relays, and whether machines reach them.
+    RelayList: GET(Live) "/cluster/relays" Requires(ClusterRead, Cluster), () => OK StandaloneRelayList [query: query::LIST_UNPAGED];
+    /// Adds a stand-alone relay, and returns its key once.
+    RelayCreate: POST "/cluster/relays" Requires(ClusterWrite, Cluster), RelayAddRequest => CREATED RelayAddResponse [event: "relay.added"];
+    /// Returns a stand-alone relay.
+    RelayGet { relay }: GET(Live) "/cluster/relays/{relay}" Requires(ClusterRead, Cluster), () => OK StandaloneRelay;
+    /// Removes a stand-alone relay.
+    RelayDelete { relay }: DELETE "/cluster/relays/{relay}" Requires(ClusterWrite, Cluster), () => NO_CONTENT () [event: "relay.removed"];
     /// Lists the vrouters.
     VrouterList: GET(Past) "/vrouters" Requires(ClusterRead, Cluster), () => OK VRouterList [query: query::LIST_UNPAGED];
     /// Admits a vrouter, and returns its join token once.

@@ -58,6 +58,7 @@ impl Authorizer<'_> {
             | Body::Tenant(_)
             | Body::Token(_)
             | Body::Member(_)
+            | Body::Relay(_)
             | Body::Presence(_)
             | Body::Vrouter(_)
             | Body::Gateway(_)

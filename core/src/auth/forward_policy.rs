@@ -105,6 +105,7 @@ mod tests {
     use crate::node::NodeCommand;
     use crate::presence::PresenceCommand;
     use crate::provider::ProviderCommand;
+    use crate::relay::RelayCommand;
     use crate::rollout::RolloutCommand;
     use crate::route::RouteCommand;
     use crate::rules::Rules;
@@ -226,6 +227,12 @@ mod tests {
             Command::Webhook(WebhookCommand::Create(Default::default())),
             Command::Webhook(WebhookCommand::Update(Default::default())),
             Command::Webhook(WebhookCommand::Delete { tenant, id: Default::default() }),
+            Command::Relay(RelayCommand::Add {
+                name: "r".into(),
+                endpoints: Vec::new(),
+                key: Default::default(),
+            }),
+            Command::Relay(RelayCommand::Remove { id: 1 }),
             Command::Member(MemberCommand::Admit {
                 name: "m".into(),
                 secret_hash: [1; 32],
@@ -530,6 +537,8 @@ mod tests {
         "20.0 webhook.create",
         "20.1 webhook.update",
         "20.2 webhook.delete",
+        "21.0 relay.add",
+        "21.1 relay.remove",
         "3.0 node.create",
         "3.1 node.register",
         "3.11 node.approve",

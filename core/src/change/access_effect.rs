@@ -104,7 +104,7 @@ impl AffectsAccess for Command {
             Self::Provider(command) => command.access_effect(state),
             Self::Totp(command) => command.access_effect(state),
             Self::Name(command) => command.access_effect(state),
-            Self::Webhook(_) => Unchanged,
+            Self::Webhook(_) | Self::Relay(_) => Unchanged,
         }
     }
 }

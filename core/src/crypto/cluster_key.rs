@@ -32,6 +32,7 @@ pub enum SecretOf {
     Totp,
     NoiseKey,
     Webhook,
+    Relay,
 }
 
 /// A sealed secret in the state, as its noun declares it.

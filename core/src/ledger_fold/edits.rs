@@ -47,6 +47,7 @@ impl Observer<'_> {
             | Body::Totp(_)
             | Body::Webhook(_)
             | Body::Member(_)
+            | Body::Relay(_)
             | Body::Vrouter(_)
             | Body::Presence(_)
             | Body::Rollout(_) => {}

@@ -89,6 +89,7 @@ impl Observer<'_> {
             | Body::Totp(_)
             | Body::Webhook(_)
             | Body::Member(_)
+            | Body::Relay(_)
             | Body::Vrouter(_) => {}
             // These have no key and no identity.
             Body::System(_)

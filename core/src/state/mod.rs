@@ -15,6 +15,7 @@
 //!       ├ users, providers, webhooks, erasures
 //!       ├ members
 //!       ├ vrouters
+//!       ├ relays
 //!       ├ api_keys
 //!       ├ used_keys
 //!       └ indexes: slugs, user names, WireGuard keys, node → tenant, online nodes by member,
@@ -33,6 +34,7 @@ pub mod ledger;
 pub mod name_table;
 pub(crate) mod pending_change;
 pub(crate) mod provider;
+pub(crate) mod relay;
 pub mod revocations;
 pub(crate) mod rollout;
 pub(crate) mod saved_row;
@@ -48,8 +50,8 @@ pub mod zone;
 
 use crate::flows::FlowLogs;
 use crate::id::{
-    CvlanId, GroupId, Key, KeyId, MemberId, NodeId, ProviderId, RouteId, Seq, SessionId, SiteId,
-    TenantId, TokenId, UserId, VRouterId, WebhookId,
+    CvlanId, GroupId, Key, KeyId, MemberId, NodeId, ProviderId, RelayId, RouteId, Seq, SessionId,
+    SiteId, TenantId, TokenId, UserId, VRouterId, WebhookId,
 };
 use crate::idempotency::UsedKeys;
 use crate::name::DOMAIN;
@@ -66,6 +68,7 @@ use crate::state::ledger::Ledger;
 use crate::state::name_table::NameTable;
 use crate::state::pending_change::PendingChange;
 use crate::state::provider::{Identity, Provider};
+use crate::state::relay::StandaloneRelay;
 use crate::state::rollout::Rollout;
 use crate::state::shared_index::SharedIndex;
 use crate::state::site::Site;
@@ -100,6 +103,8 @@ pub struct State {
     pub members: OrdMap<MemberId, Arc<Member>>,
     /// At most [`crate::vrouter::VROUTERS_MAX`].
     pub vrouters: OrdMap<VRouterId, Arc<VRouter>>,
+    /// At most [`crate::relay::RELAYS_MAX`].
+    pub relays: OrdMap<RelayId, Arc<StandaloneRelay>>,
     /// Global API keys and those of all tenants.
     pub api_keys: ApiKeys,
     /// Outside the tenants, so that the leader finds all of them without a scan.
@@ -332,6 +337,7 @@ impl State {
             Key::Provider(_, id) => self.providers.get(id).map(|provider| provider.revision),
             Key::Member(id) => self.members.get(id).map(|member| member.revision),
             Key::Vrouter(id) => self.vrouters.get(id).map(|vrouter| vrouter.revision),
+            Key::Relay(id) => self.relays.get(id).map(|relay| Seq(relay.id)),
             Key::Gateway(_, id) => tenant?.gateways.get(id).map(|gateway| gateway.revision),
             Key::Route(_, id) => tenant?.routes.get(id).map(|route| route.revision),
             Key::Site(_, id) => tenant?.sites.get(id).map(|site| site.revision),

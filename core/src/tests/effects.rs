@@ -125,7 +125,7 @@ fn a_key_rotation_leaves_no_secret_under_another_key() {
         crate::crypto::cluster_key::apply_replaced(&mut state, &event);
         assert!(!has_mark(&state), "seed {seed}: a secret was not sealed again");
     }
-    for owner in ["Provider", "SigningKey", "Site", "Totp", "Webhook"] {
+    for owner in ["Provider", "Relay", "SigningKey", "Site", "Totp", "Webhook"] {
         assert!(owners.contains(owner), "no history ends with a secret of {owner}");
     }
 }

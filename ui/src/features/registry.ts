@@ -83,6 +83,7 @@ const NOUNS = {
   apiKey: { folds: { "api-keys": apiKeyFold, trusts: trustFold } },
   webhook: { folds: { webhooks: webhookFold } },
   member: {},
+  relay: {},
   vrouter: { folds: { vrouters: vrouterFold, "vrouter-gateways": vrouterGatewayFold } },
   gateway: { folds: { gateway: gatewayFold, gateways: gatewaysFold } },
   change: { folds: { "pending-changes": pendingFold } },
@@ -199,7 +200,7 @@ export type PageName = keyof typeof PAGE_ENTRIES;
 /** A new kind fails the type check until a page has it, or this list of the kinds without settings. */
 type KindWithoutPage = Exclude<
   KeyKind,
-  (typeof PAGE_ENTRIES)[PageName]["kinds"][number] | "member" | "vrouter" | "rollout"
+  (typeof PAGE_ENTRIES)[PageName]["kinds"][number] | "member" | "relay" | "vrouter" | "rollout"
 >;
 
 export const PAGES: Record<PageName | KindWithoutPage, Page> = PAGE_ENTRIES;

@@ -168,6 +168,15 @@ import type { UserSyncPlan } from "./cvlan/v1/provisioning";
 import type { UserSyncChange } from "./cvlan/v1/provisioning";
 import type { Refusal } from "./cvlan/v1/refusal";
 import type { RefusalList } from "./cvlan/v1/refusal";
+import type { StandaloneRelay } from "./cvlan/v1/relay";
+import type { RelayProblem } from "./cvlan/v1/relay";
+import type { StandaloneRelayList } from "./cvlan/v1/relay";
+import type { RelayAddRequest } from "./cvlan/v1/relay";
+import type { RelayAddResponse } from "./cvlan/v1/relay";
+import type { RelaySetup } from "./cvlan/v1/relay";
+import type { RelayReport } from "./cvlan/v1/relay";
+import type { RelayProbe } from "./cvlan/v1/relay";
+import type { RelayedPeer } from "./cvlan/v1/relay";
 import type { Rollout } from "./cvlan/v1/rollout";
 import type { RolloutCounts } from "./cvlan/v1/rollout";
 import type { RolloutNode } from "./cvlan/v1/rollout";
@@ -408,6 +417,12 @@ export const PROVIDER: Provider = { id: "", tenantId: "", name: "", issuer: "", 
 export const PROVIDER_LIST: ProviderList = { items: [] };
 export const REFUSAL: Refusal = { code: "", detail: "", source: "", hostname: "", os: "", agentVersion: "", tokenId: "", memberId: "0" };
 export const REFUSAL_LIST: RefusalList = { items: [] };
+export const RELAY_ADD_RESPONSE: RelayAddResponse = { key: "", shownOnce: false };
+export const RELAY_PROBE: RelayProbe = { relayId: "0", state: "" };
+export const RELAY_PROBLEM: RelayProblem = { code: "", machines: 0, detail: "" };
+export const RELAY_REPORT: RelayReport = { probes: [], peers: [], throttledBy: [] };
+export const RELAY_SETUP: RelaySetup = { configure: [], startPackage: "", startContainer: "", udpPort: 0 };
+export const RELAYED_PEER: RelayedPeer = { nodeId: "", transport: "", relay: "" };
 export const RESOURCE_CHANGE: ResourceChange = { kind: "", id: "", name: "", cvlan: "", action: "", fields: [] };
 export const ROLLOUT: Rollout = { id: "", tenantId: "", version: "", state: "", stepSize: 0, maxFailures: 0, retryFailed: false, nodes: [], revision: "0" };
 export const ROLLOUT_COUNTS: RolloutCounts = { pending: 0, updating: 0, updated: 0, failed: 0, skipped: 0 };
@@ -426,6 +441,8 @@ export const SITE: Site = { id: "", tenantId: "", cvlanId: "", cvlan: "", name: 
 export const SITE_LIST: SiteList = { items: [] };
 export const SSH_REPORT: SshReport = { vouches: false, server: "", detail: "", lacksRule: false };
 export const SSH_STATE: SshState = { server: "", detail: "", source: "" };
+export const STANDALONE_RELAY: StandaloneRelay = { id: "0", name: "", endpoints: [], state: "", machinesReporting: 0, machinesReaching: 0, problems: [] };
+export const STANDALONE_RELAY_LIST: StandaloneRelayList = { items: [] };
 export const TAKEOVER_ITEM: TakeoverItem = { kind: "", name: "", action: "", detail: "" };
 export const TAKEOVER_REPORT: TakeoverReport = { items: [] };
 export const TENANT: Tenant = { id: "", slug: "", name: "", signingKeys: [], revision: "0", cvlanCount: 0, nodeCount: 0 };
@@ -538,6 +555,22 @@ export const memberPromote: Operation<{ member: string }, never, Member> =
 /** Lets a machine, vrouter or controller return whose certificate was too old before the upgrade to 0.6. */
 export const clusterReadmit: Operation<object, ReadmitRequest, unknown> =
   { method: "POST", path: "/cluster/readmit" };
+
+/** Lists the stand-alone relays, and whether machines reach them. */
+export const relayList: Operation<{ limit?: number | string; q?: string }, never, StandaloneRelayList> =
+  { method: "GET", path: "/cluster/relays", defaults: STANDALONE_RELAY_LIST, itemDefaults: STANDALONE_RELAY };
+
+/** Adds a stand-alone relay, and returns its key once. */
+export const relayCreate: Operation<object, RelayAddRequest, RelayAddResponse> =
+  { method: "POST", path: "/cluster/relays", defaults: RELAY_ADD_RESPONSE };
+
+/** Removes a stand-alone relay. */
+export const relayDelete: Operation<{ relay: string }, never, unknown> =
+  { method: "DELETE", path: "/cluster/relays/{relay}" };
+
+/** Returns a stand-alone relay. */
+export const relayGet: Operation<{ relay: string }, never, StandaloneRelay> =
+  { method: "GET", path: "/cluster/relays/{relay}", defaults: STANDALONE_RELAY };
 
 /** Returns the diagnostic files of each voter, by controller and file name. */
 export const supportFilesGet: Operation<object, never, unknown> =

@@ -17,5 +17,6 @@ export const KINDS = {
   rollout: { title: "rollout", path: "rollouts", grants: "Nothing" },
   name: { title: "name", path: "names", grants: "Nothing" },
   webhook: { title: "webhook", path: "webhooks", grants: "Account" },
+  relay: { title: "relay", path: "cluster/relays", grants: "Nothing" },
 } as const;
 export type KeyKind = keyof typeof KINDS;

@@ -72,6 +72,7 @@ pages! {
     RolloutList: Rollout,
     RouteList: Route,
     SiteList: Site,
+    StandaloneRelayList: StandaloneRelay,
     TenantList: Tenant,
     TokenList: Token,
     TrustList: Trust,

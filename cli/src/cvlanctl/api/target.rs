@@ -190,8 +190,11 @@ impl Kind {
         let scope = t.map(|t| format!(" in tenant {}", encoded(t))).unwrap_or_default();
         let suggestion = nearest.map(|name| format!("; did you mean {name}?")).unwrap_or_default();
         let detail = format!("{} {wanted:?} not found{scope}{suggestion}", self.title());
-        let list =
-            if self.name == "member" { "cluster status" } else { &format!("{} list", self.name) };
+        let list = match self.name {
+            "member" => "cluster status",
+            "relay" => "cluster relay list",
+            name => &format!("{name} list"),
+        };
         Failure { detail, names_target: true, ..failure }
             .hint(format!("`cvlanctl {list}` lists them"))
     }

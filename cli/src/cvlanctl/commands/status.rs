@@ -3,6 +3,7 @@
 use crate::Global;
 use crate::api::client::Client;
 use crate::clock::{duration, now_s};
+use crate::commands::cluster::relay;
 use crate::commands::pending_change::status_fields;
 use crate::commands::{access_warning, cvlan};
 use crate::failure::Failure;
@@ -54,6 +55,8 @@ fn cluster_fields(cluster: &ClusterStatus) -> Vec<(&'static str, String)> {
         ("machines", cluster.node_urls.join(", ")),
         ("ca", cluster.ca_fingerprint.clone()),
     ];
+    let relays = cluster.relays.iter().flat_map(|relays| &relays.items);
+    fields.extend(relays.map(|it| ("relay", relay::status_line(it))));
     fields.extend(cluster.backup.as_ref().map(|backup| ("backup", backup_line(backup))));
     let problem = cluster.backup.iter().map(|backup| &backup.problem).filter(|it| !it.is_empty());
     let warnings = cluster.warnings.iter().chain(problem).chain(&cluster.backup_warning);

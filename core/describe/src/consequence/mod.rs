@@ -150,6 +150,7 @@ impl<'s> Consequences<'s> {
             | Key::Route(..)
             | Key::Policy(_)
             | Key::Rollout(..)
+            | Key::Relay(_)
             | Key::Name(..) => None,
         }
     }

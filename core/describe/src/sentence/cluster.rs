@@ -1,7 +1,7 @@
-//! Sentences about the cluster: its log, keys, members and vrouters.
+//! Sentences about the cluster: its log, keys, members, vrouters and relays.
 
 use super::parts::{Rendered, count, named, parts, resource, sentence, time};
-use cvlan_proto::v1::{SentencePart, member_event, system_event, v_router_event};
+use cvlan_proto::v1::{SentencePart, member_event, relay_event, system_event, v_router_event};
 use uuid::Uuid;
 
 fn member_part(id: u64) -> SentencePart {
@@ -89,6 +89,18 @@ pub(super) fn member(kind: &member_event::Kind) -> Rendered {
         }
         Kind::Removed(e) => {
             sentence!(Remove, "cluster member ", member_part(e.member_id), " removed")
+        }
+    }
+}
+
+pub(super) fn relay(kind: &relay_event::Kind) -> Rendered {
+    let subject = |id: u64, name: &str| parts!["relay ", named("relay", &id.to_string(), name)];
+    match kind {
+        relay_event::Kind::Added(e) => {
+            sentence!(Add, subject(e.relay_id, &e.name), " added at ", e.endpoints.join(", "))
+        }
+        relay_event::Kind::Removed(e) => {
+            sentence!(Remove, subject(e.relay_id, &e.name), " removed")
         }
     }
 }

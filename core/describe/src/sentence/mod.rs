@@ -52,6 +52,7 @@ fn render_body(body: &Body, rules: &EarlierRules) -> Option<Rendered> {
         Body::System(e) => cluster::system(e.kind.as_ref()?),
         Body::Member(e) => cluster::member(e.kind.as_ref()?),
         Body::Vrouter(e) => cluster::vrouter(e.kind.as_ref()?),
+        Body::Relay(e) => cluster::relay(e.kind.as_ref()?),
         Body::Tenant(e) => access::tenant(e.kind.as_ref()?),
         Body::User(e) => access::user(e.kind.as_ref()?),
         Body::Provider(e) => access::provider(e.kind.as_ref()?),

@@ -94,6 +94,9 @@ pub fn name_in(event: &Event) -> Option<(Uuid, &str)> {
         Body::Member(v1::MemberEvent { kind: Some(member_event::Kind::Admitted(e)) }) => {
             return Some((MemberId(e.member_id).uuid(), &e.name));
         }
+        Body::Relay(v1::RelayEvent { kind: Some(v1::relay_event::Kind::Added(e)) }) => {
+            return Some((Key::Relay(e.relay_id).uuid(), &e.name));
+        }
         // The other events of these nouns keep the name.
         Body::Tenant(_)
         | Body::User(_)
@@ -104,6 +107,7 @@ pub fn name_in(event: &Event) -> Option<(Uuid, &str)> {
         | Body::Site(_)
         | Body::Name(_)
         | Body::Vrouter(_)
+        | Body::Relay(_)
         | Body::Member(_) => return None,
         // These have no name of their own.
         Body::System(_)
@@ -147,6 +151,9 @@ fn find(state: &State, tenant: TenantId, id: Uuid) -> Option<(Entry, Option<Seq>
         }
         Key::Member(id) => state.members.get(&id).map(|it| found(cluster, &it.name, None)),
         Key::Vrouter(id) => state.vrouters.get(&id).map(|it| found(cluster, &it.name, None)),
+        Key::Relay(id) => {
+            state.relays.get(&id).map(|it| found(cluster, &it.name.as_str().into(), None))
+        }
         Key::Route(_, id) => {
             let route = current?.routes.get(&id)?;
             Some(found(tenant, &route.prefix.to_string().into(), Some(route.revision)))

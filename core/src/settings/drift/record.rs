@@ -118,6 +118,7 @@ impl<'e> Target<'e> {
             | Body::Totp(_)
             | Body::Webhook(_)
             | Body::Member(_)
+            | Body::Relay(_)
             | Body::Vrouter(_)
             | Body::Presence(_)
             | Body::Rollout(_) => return None,

@@ -95,10 +95,11 @@ mod tests {
     use crate::nouns::NOUNS;
 
     /// The nouns without settings in a tenant, and why.
-    const EXEMPT: [(&str, &str); 6] = [
+    const EXEMPT: [(&str, &str); 7] = [
         ("system", "belongs to the cluster"),
         ("member", "belongs to the cluster"),
         ("vrouter", "belongs to the cluster"),
+        ("relay", "belongs to the cluster"),
         ("presence", "machines report it"),
         ("rollout", "is an operation, which `rollout cancel` ends"),
         ("change", "frames the events of other nouns"),

@@ -68,7 +68,7 @@ const CRATES: [Layers; 15] = [
             &["id", "kind", "released_text", "rng", "version"],
             &["log", "machine", "rejection"],
             &["name", "net"],
-            &["fault", "gateway", "policy", "token"],
+            &["fault", "gateway", "policy", "relay_report", "token"],
             &["sync"],
         ],
         cycle_max: 2,

@@ -2,6 +2,7 @@
 
 use super::Shared;
 use super::gateway_reachability::GatewayReach;
+use super::relay_report::{relay_report, relayed_peers};
 use super::updater_authorities::AuthorityRefresh;
 use cvlan_base::fault::{
     CONNECTIONS_EXHAUSTED, FORWARDING_BLOCKED, HOST_UNPROTECTED, IPV6_OFF, LOCK_DAMAGED,
@@ -90,10 +91,11 @@ pub(crate) async fn watch(
         let cvland_fault = shared.cvland_fault.borrow().clone();
         let mut report = health.borrow().clone();
         if let Some((fault, since)) = cvland_fault {
+            report.relays = None;
             if since.elapsed() >= RESTART_GRACE {
                 report.faults = faults.update(vec![fault], Instant::now());
             }
-        } else if let Some(status) = shared.cvland_status(query).await {
+        } else if let Some(mut status) = shared.cvland_status(query).await {
             timeouts = 0;
             ssh_block.is_confirmed = status.protects_ssh_identity;
             let own = || shared.store.borrow().position().ok()?.own;
@@ -126,13 +128,17 @@ pub(crate) async fn watch(
             }
             let ssh = ssh_report(&status);
             let lock = status.lock_report.clone().unwrap_or_default();
+            let udp_relays = std::mem::take(&mut status.udp_relays);
+            let mut relayed = report.relays.take().map(|it| it.peers).unwrap_or_default();
             if polls >= POLLS_PER_SUMMARY {
                 polls = 0;
+                relayed = relayed_peers(&status.peers);
                 report = match summary(shared, status) {
                     Ok(report) => report,
                     Err(error) => return error,
                 };
             }
+            report.relays = relay_report(&udp_relays, relayed).filter(|_| !is_down);
             report.ssh = ssh;
             report.lock = Some(lock);
             report.ipv6_off = is_ipv6_off.then_some(true);
@@ -141,6 +147,7 @@ pub(crate) async fn watch(
         } else {
             timeouts += 1;
             if timeouts >= TIMEOUTS_MAX {
+                report.relays = None;
                 let detail = "cvland (the data plane) is not responding: restart it".to_owned();
                 let fault = new_fault(TUNNEL_DOWN, detail);
                 report.faults = faults.update(vec![fault], Instant::now());

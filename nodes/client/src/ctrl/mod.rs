@@ -26,6 +26,7 @@ mod operator;
 mod preferences;
 mod public_status;
 mod record_lines;
+mod relay_report;
 mod removal;
 mod run;
 mod ssh;

@@ -16,7 +16,7 @@ pub fn path(route: &Route, tenant: &str) -> String {
         route.path.replace("{t}", tenant).replace("{level}", "0").replace("{*tile}", "000.p/1");
     for name in [
         "trust", "cvlan", "node", "token", "user", "member", "group", "vrouter", "route", "site",
-        "api_key", "rollout", "change", "provider", "name", "domain", "ticket", "webhook",
+        "api_key", "rollout", "change", "provider", "name", "domain", "ticket", "webhook", "relay",
     ] {
         path = path.replace(&format!("{{{name}}}"), "00000000-0000-4000-8000-000000000000");
     }
@@ -315,6 +315,7 @@ fn sample(method: &Method, path: &str) -> Value {
         ("POST", "/api-keys") => json!({"name": "k", "role": "auditor"}),
         ("POST", "/cluster/members") => json!({"name": "m2"}),
         ("PATCH", "/cluster/members/{member}") => json!({"permanentLearner": true}),
+        ("POST", "/cluster/relays") => json!({"name": "r", "endpoints": ["192.0.2.1"]}),
         ("POST", "/vrouters") => json!({"name": "v"}),
         ("PATCH", "/vrouters/{vrouter}") => json!({"draining": true}),
         ("PUT", "/tenants/{t}/cvlans/{cvlan}/gateway") => json!({"vrouters": ["edge"]}),
@@ -378,7 +379,7 @@ async fn every_write_emits_its_declared_event() {
         };
         let mut path = route.path.replace("{cvlan}", cvlan).replace("{vrouter}", "v");
         path = path.replace("{user}/link", "sso/link").replace("{provider}/sync", "corp/sync");
-        path = path.replace("{provider}", "p").replace("{webhook}", "w");
+        path = path.replace("{provider}", "p").replace("{webhook}", "w").replace("{relay}", "r");
         path = path.replace("{node}", "n").replace("{user}", "u").replace("{member}", "m2");
         path = path
             .replace("{group}", "g")

@@ -57,6 +57,7 @@ mod ssh_apps;
 mod ssh_check;
 mod ssh_guard;
 mod sso;
+mod standalone_relay;
 mod step_ca;
 mod sync;
 mod sync_deltas;

@@ -31,6 +31,7 @@ mod revocations;
 mod scim;
 mod ssh_check;
 mod sso;
+mod standalone_relay;
 mod totp;
 mod upgrade;
 mod webhook;

@@ -3,7 +3,7 @@
 #[rustfmt::skip]
 pub const ERROR_CODES: &[(&str, &[u16], &str)] = &[
     ("address_changed", &[409], "The address that a plan gave a node is in use. Plan again."),
-    ("address_invalid", &[400], "A node's address is malformed, outside its CVLAN or not assignable. Or a cluster member's is not a reachable HOST:PORT."),
+    ("address_invalid", &[400], "A node's address is malformed, outside its CVLAN or not assignable. Or a cluster member's or a relay's is not a reachable HOST:PORT."),
     ("address_unavailable", &[409], "Another node has the address, or a token reserves it. In a settings file, it may also be outside its CVLAN."),
     ("addresses_exhausted", &[409], "The CVLAN's range has no free address."),
     ("already_bootstrapped", &[409], "The cluster is already initialised."),
@@ -241,6 +241,8 @@ pub const ERROR_CODES: &[(&str, &[u16], &str)] = &[
     ("rate_limited", &[429], "This address sent too many requests, or this user changed their nodes too often. Machines behind one NAT share the limit."),
     ("reason_invalid", &[400], "The `Cvlan-Reason` header is not percent-encoded UTF-8."),
     ("reference_missing", &[409], "A settings document restricts a machine or user that does not exist yet."),
+    ("relay_exists", &[409], "A stand-alone relay with this name or endpoint exists."),
+    ("relay_not_found", &[404], "The stand-alone relay does not exist."),
     ("remote_invalid", &[400], "The site's remote address is not a valid IPv4 address."),
     ("rename_needs_link", &[409], "A user who has nodes or another role and has never logged in cannot be renamed by provisioning, or log in under another name. Use `user link`."),
     ("renumbering_unconfirmed", &[409], "The new range does not contain the old one, and the request lacks `renumber`."),

@@ -162,6 +162,9 @@ fn poll_request(hello: v1::Hello, is_connected: bool) -> v1::PollRequest {
     v1::PollRequest { checkpoint: hello.checkpoint, endpoints: hello.endpoints, wait }
 }
 
+/// Maximum number of relayed peers in the health header, whose size proxies limit.
+const RELAYED_PEERS_MAX: usize = 4;
+
 /// A change of these fields replaces the pending request.
 fn urgent_part(health: &v1::Health) -> impl PartialEq + use<> {
     let is_locked = health.lock.as_ref().map(|it| it.locked);
@@ -181,6 +184,10 @@ fn encode_health(health: &v1::Health) -> String {
         ipv6_off,
         ssh: health.ssh.clone(),
         lock: health.lock.as_ref().map(|it| v1::LockReport { locked: it.locked, ..<_>::default() }),
+        relays: health.relays.clone().map(|mut report| {
+            report.peers.truncate(RELAYED_PEERS_MAX);
+            report
+        }),
         ..v1::Health::default()
     };
     BASE64.encode(short.encode_to_vec())

@@ -97,6 +97,11 @@ function Link({ link, name, wire, href }: LinkProps) {
           <span className={`text-xs font-medium ${TONE_TEXT[tone] || "text-ok"}`}>{word}</span>
         </p>
         {isBroken ? <Break link={link} /> : <p className="text-muted">{link.text}</p>}
+        {!isBroken && link.kind === "way" && link.remedy && (
+          <p className="mt-1 first-letter:uppercase">
+            <Remedy text={link.remedy} />
+          </p>
+        )}
       </div>
     </li>
   );
@@ -107,20 +112,24 @@ function Break({ link: { text, remedy } }: { link: ChainLink }) {
     <div className="mt-1 rounded-md bg-bad-wash px-2.5 py-1.5">
       <p className="font-medium text-bad">{text}</p>
       <p>
-        {commandsSplit(remedy).map((part) =>
-          part.isCommand ? (
-            <span key={part.text}>
-              <code className="mono">{part.text}</code>
-              <span className="inline-block align-middle">
-                <CopyIcon text={part.text} label={`Copy ${part.text}`} />
-              </span>
-            </span>
-          ) : (
-            part.text
-          ),
-        )}
+        <Remedy text={remedy} />
       </p>
     </div>
+  );
+}
+
+function Remedy({ text }: { text: string }) {
+  return commandsSplit(text).map((part) =>
+    part.isCommand ? (
+      <span key={part.text}>
+        <code className="mono">{part.text}</code>
+        <span className="inline-block align-middle">
+          <CopyIcon text={part.text} label={`Copy ${part.text}`} />
+        </span>
+      </span>
+    ) : (
+      part.text
+    ),
   );
 }
 

@@ -24,6 +24,7 @@ const inTenant =
 const LINKS: Record<KeyKind, Link | undefined> = {
   tenant: (_, id) => routeHref(nameOf(id)),
   member: () => routeHref(ROUTE_CLUSTER),
+  relay: () => routeHref(ROUTE_CLUSTER),
   vrouter: () => routeHref(ROUTE_VROUTERS),
   user: (tenant) => (tenant ? routeHref(tenant, ROUTE_USERS) : routeHref(ROUTE_USERS)),
   cvlan: inTenant((tenant, id) => routeHref(tenant, nameOf(id))),
@@ -42,7 +43,12 @@ const LINKS: Record<KeyKind, Link | undefined> = {
 };
 
 /** The directory does not track these, so they keep their link after a deletion. */
-const UNTRACKED: Readonly<Record<string, KeyKind>> = { name: "name", domain: "name", webhook: "webhook" };
+const UNTRACKED: Readonly<Record<string, KeyKind>> = {
+  name: "name",
+  domain: "name",
+  webhook: "webhook",
+  relay: "relay",
+};
 
 /** Returns undefined if the resource has no page. A deleted resource has none, but DNS names share one. */
 export function thingHref(

@@ -10,6 +10,7 @@ import { Rows, Section } from "../../kit/section";
 import { clock, count } from "../../lib/format";
 import { useNow } from "../../lib/hooks";
 import { ROUTE_CLUSTER, routeHref } from "../../lib/route";
+import { RelaySection } from "../relay/section";
 import { CLUSTER_WATCH_MS, useCluster } from "../system/api";
 import { backupOpen } from "../system/backup";
 import { LogFacts } from "../system/log";
@@ -117,6 +118,7 @@ function Members({ cluster, stale, mayWrite }: MembersProps) {
       <Alerts alerts={alerts} addresses={otherAddresses(cluster)} mayWrite={mayWrite} />
       <HighAvailabilityGuide cluster={cluster} mayWrite={mayWrite} onAdd={add} />
       <Addresses cluster={cluster} now={now} />
+      <RelaySection relays={cluster.relays?.items ?? []} mayWrite={mayWrite} />
       <LogFacts cluster={cluster} now={now} mayWrite={mayWrite} />
     </PageBody>
   );

@@ -4,6 +4,7 @@ pub mod backup;
 pub mod ca;
 pub mod key;
 pub mod member;
+pub mod relay;
 
 use crate::Global;
 use crate::api::client::Client;
@@ -79,6 +80,9 @@ Before you use --all, disable or delete the machines that were lost.")]
     /// Rotate the cluster key, which encrypts the secrets in the log
     #[command(subcommand)]
     Key(key::Verb),
+    /// Manage stand-alone UDP relays, which store nothing
+    #[command(subcommand)]
+    Relay(relay::Verb),
     /// Back up the running cluster's log to a file, for `cvlan-api restore`
     Backup(backup::Backup),
     /// Transfer leadership to another controller, for example before maintenance
@@ -118,6 +122,7 @@ impl Verb {
         match self {
             Self::Ca(verb) => return verb.run(global).await,
             Self::Key(verb) => return verb.run(global).await,
+            Self::Relay(verb) => return verb.run(global).await,
             _ => {}
         }
         // Validate the column selection before making any change.
@@ -128,6 +133,9 @@ impl Verb {
                 let list = client.fetch(MemberList).await?;
                 client.save_member_urls(&list.items)?;
                 NOUN.list(global, list.each(&list.items, "items"))?;
+                for relay in list.relays.iter().flat_map(|relays| &relays.items) {
+                    print_message(&format!("relay {}", relay::status_line(relay)));
+                }
                 for warning in &list.warnings {
                     print_message(&format!("warning: {warning}"));
                 }
@@ -135,6 +143,7 @@ impl Verb {
             }
             Self::Ca(verb) => verb.run(global).await,
             Self::Key(verb) => verb.run(global).await,
+            Self::Relay(verb) => verb.run(global).await,
             Self::Backup(backup) => backup.run(client, global).await,
             Self::Add(add) => add.run(client, global).await,
             Self::Remove(args) => {

@@ -141,5 +141,5 @@ impl History {
 
 /// Returns true if the resources of this type do not belong to one tenant.
 fn is_cluster_wide(noun: Kind) -> bool {
-    matches!(noun.name, "tenant" | "member" | "vrouter")
+    matches!(noun.name, "tenant" | "member" | "vrouter" | "relay")
 }

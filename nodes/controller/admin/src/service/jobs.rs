@@ -8,7 +8,7 @@ use crate::service::policy;
 use crate::service::resources::node::expiry;
 use crate::service::resources::route_approval;
 use crate::service::resources::totp;
-use crate::service::resources::{api_key, rollout, token};
+use crate::service::resources::{api_key, relay, rollout, token};
 use cvlan_runtime::base::task::spawn;
 use cvlan_runtime::service::App;
 use std::sync::Arc;
@@ -28,6 +28,7 @@ pub fn start(app: &Arc<App>) -> Vec<JoinHandle<()>> {
         spawn(rollout::run_rollouts(app.clone())),
         spawn(backup_deadline::watch(app.clone())),
         spawn(backup_status::watch_others(app.clone())),
+        spawn(relay::reachability::watch_others(app.clone())),
         spawn(warnings::watch(app.clone())),
     ]
 }

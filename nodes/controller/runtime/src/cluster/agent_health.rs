@@ -7,7 +7,7 @@ use cvlan_core::fault::{
 };
 use cvlan_core::ssh_state::{SshRecord, SshServerState, SshSource};
 use cvlan_core::sync::agent_feature::{NAMES, SSH, VOUCH};
-use cvlan_proto::v1::{Fault, Health, LockReport};
+use cvlan_proto::v1::{Fault, Health, LockReport, RelayReport};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -42,6 +42,8 @@ pub struct AgentHealth {
     ssh: Option<SshRecord>,
     /// `None` until it is known.
     lock: Option<Arc<LockReport>>,
+    /// From the latest report only, because an earlier probe proves nothing.
+    relays: Option<Arc<RelayReport>>,
     /// `None` until the agent has reported them.
     faults: Option<Vec<Fault>>,
     /// When a change of the faults was last committed to the log.
@@ -76,6 +78,7 @@ impl AgentHealth {
     pub fn record_report(&mut self, mut health: Health) {
         let ipv6_off = health.ipv6_off.take().unwrap_or_default().then(ipv6_off);
         self.lock = health.lock.take().map(Arc::new).or(self.lock.take());
+        self.relays = health.relays.take().map(Arc::new);
         if let Some(report) = health.ssh.take() {
             self.ssh = Some(SshRecord::of_report(&report));
             // Below feature level 11, the log has faults but no SSH reports.
@@ -109,6 +112,10 @@ impl AgentHealth {
 
     pub fn lock_report(&self) -> Option<Arc<LockReport>> {
         self.lock.clone()
+    }
+
+    pub fn relay_report(&self) -> Option<Arc<RelayReport>> {
+        self.relays.clone()
     }
 
     /// The machine's paths to its peers; `None` until it has reported them.

@@ -22,9 +22,11 @@ use cvlan_core::id::{CvlanId, MemberId, NodeId, TenantId};
 use cvlan_core::presence;
 use cvlan_core::ssh_state::SshRecord;
 use cvlan_core::sync::{ENDPOINTS_INTERVAL_MS, SharedPeers};
-use cvlan_proto::v1::{Event, Fault, Health, LockReport};
+use cvlan_proto::v1::{
+    Event, Fault, Health, LockReport, RelayProbeCount, RelayProbeCounts, RelayReport,
+};
 use parking_lot::{Mutex, MutexGuard};
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Arc, OnceLock, Weak};
@@ -133,6 +135,8 @@ pub struct Streams {
     pub peers: Arc<SharedPeers>,
     /// Vrouter state, used while this controller is the leader.
     pub vrouters: Vrouters,
+    /// The last results of [`Self::count_relay_probes`] on the other controllers.
+    pub remote_relay_probes: Mutex<Vec<RelayProbeCount>>,
 }
 
 impl Default for Streams {
@@ -149,6 +153,7 @@ impl Default for Streams {
             dirty: Notify::new(),
             peers: Arc::default(),
             vrouters: Vrouters::default(),
+            remote_relay_probes: Mutex::default(),
         }
     }
 }
@@ -355,6 +360,28 @@ impl Streams {
     /// Like [`Self::health`], for the machine's lock.
     pub fn lock_report(&self, node: NodeId) -> Option<Arc<LockReport>> {
         self.stream(node)?.health().lock_report()
+    }
+
+    /// Like [`Self::health`], for the machine's relays.
+    pub fn relay_report(&self, node: NodeId) -> Option<Arc<RelayReport>> {
+        self.stream(node)?.health().relay_report()
+    }
+
+    /// Counts the machines that are connected here by their probes of the stand-alone relays in `state`.
+    pub fn count_relay_probes(&self, state: &State) -> RelayProbeCounts {
+        let reports: Vec<_> =
+            self.inner().by_node.values().filter_map(|it| it.health().relay_report()).collect();
+        let mut counts = BTreeMap::<_, u32>::new();
+        let probes = reports.iter().flat_map(|report| &report.probes);
+        for probe in probes.filter(|probe| state.relays.contains_key(&probe.relay_id)) {
+            *counts.entry((probe.relay_id, &probe.state)).or_default() += 1;
+        }
+        let items = counts.into_iter().map(|((relay_id, state), machines)| RelayProbeCount {
+            relay_id,
+            state: state.clone(),
+            machines,
+        });
+        RelayProbeCounts { items: items.collect() }
     }
 
     fn stream(&self, node: NodeId) -> Option<Arc<Stream>> {

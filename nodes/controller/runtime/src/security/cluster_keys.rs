@@ -43,6 +43,8 @@ pub mod purpose {
     pub const PROVIDER_SECRET: &str = "cvlan-provider-secret-v1";
     /// URLs and signing secrets of webhooks.
     pub const WEBHOOK_SECRET: &str = "cvlan-webhook-secret-v1";
+    /// The keys of stand-alone relays.
+    pub const RELAY_KEY: &str = "cvlan-relay-key-v1";
     /// Secrets of users' authenticators.
     pub const TOTP_SECRET: &str = "cvlan-totp-secret-v1";
     /// The Noise keys of the apps' control protocol.

@@ -13,4 +13,5 @@ pub mod pin;
 pub mod public_address;
 pub mod readmission;
 pub mod refused_renewals;
+pub mod relay_key;
 pub mod tickets;

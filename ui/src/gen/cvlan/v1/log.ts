@@ -12,6 +12,7 @@ import type { NodeEvent } from "./node";
 import type { PolicyEvent } from "./policy";
 import type { PresenceEvent } from "./presence";
 import type { ProviderEvent } from "./provider";
+import type { RelayEvent } from "./relay_event";
 import type { RolloutEvent } from "./rollout";
 import type { RouteEvent } from "./route";
 import type { SiteEvent } from "./site";
@@ -112,6 +113,7 @@ export interface Event {
   name?: NameEvent | undefined;
   totp?: TotpEvent | undefined;
   webhook?: WebhookEvent | undefined;
+  relay?: RelayEvent | undefined;
 }
 
 /** EventList is a page of events in the API, oldest first. */

@@ -2,6 +2,7 @@
 // source: cvlan/v1/member.proto
 
 /* eslint-disable */
+import type { StandaloneRelayList } from "./relay";
 import type { Maker } from "./user";
 import type { VRouterAliveRequest } from "./vrouter";
 
@@ -79,6 +80,8 @@ export interface MemberList {
   items: Member[];
   /** As in ClusterStatus. */
   warnings: string[];
+  /** As in ClusterStatus. */
+  relays?: StandaloneRelayList | undefined;
 }
 
 /** MemberAddRequest is the body of POST cluster/members. */
@@ -273,7 +276,19 @@ export interface VoterQuestion {
     | boolean
     | undefined;
   /** A node's id. The response body is its length-delimited LockReport, or empty if this member has none. */
-  lockReport?: string | undefined;
+  lockReport?:
+    | string
+    | undefined;
+  /** Between members, from feature level 12: the ticket keys of UDP relays. The response body is JSON. */
+  relayKeys?:
+    | boolean
+    | undefined;
+  /** Between members, from feature level 12. The response body has the RelayProbeCounts of this member's machines. */
+  relayProbes?:
+    | boolean
+    | undefined;
+  /** Between members, from feature level 12: a node's id. The response body is its RelayReport, or empty. */
+  relayReport?: string | undefined;
 }
 
 /**

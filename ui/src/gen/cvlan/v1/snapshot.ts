@@ -19,6 +19,7 @@ import type {
   PolicyTest,
 } from "./policy";
 import type { ProviderSettings } from "./provider";
+import type { SavedRelay } from "./relay_event";
 import type { Fault, SshState } from "./sync";
 import type { CheckpointRecord, JwtKey, NoiseKeyImported, Sealed } from "./system";
 import type { TokenLifecycle, TokenOwner } from "./token";
@@ -39,7 +40,8 @@ export const protobufFileName = "cvlan/v1/snapshot.proto";
 /**
  * SavedRow is one row. Order: system, then for each tenant by id: tenant, its CVLANs, nodes, tokens, nonces, presence,
  * groups, gateways, routes, sites, policy, rollouts, pending changes, DNS names and ledger; then users; then erasures;
- * then members; then vrouters; then API keys; then providers; then second factors; then webhooks; then used keys by seq.
+ * then members; then vrouters; then API keys; then providers; then second factors; then webhooks; then relays;
+ * then used keys by seq.
  */
 export interface SavedRow {
   system?: SavedSystem | undefined;
@@ -69,6 +71,7 @@ export interface SavedRow {
   erasure?: SavedErasure | undefined;
   totp?: SavedTotp | undefined;
   webhook?: SavedWebhook | undefined;
+  relay?: SavedRelay | undefined;
 }
 
 export interface SavedSystem {

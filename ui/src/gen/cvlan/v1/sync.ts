@@ -2,6 +2,7 @@
 // source: cvlan/v1/sync.proto
 
 /* eslint-disable */
+import type { RelayReport } from "./relay";
 
 export const protobufPackage = "cvlan.v1";
 
@@ -494,7 +495,11 @@ export interface Health {
     | SshReport
     | undefined;
   /** Absent until the data daemon has responded, and from a version without locks. */
-  lock?: LockReport | undefined;
+  lock?:
+    | LockReport
+    | undefined;
+  /** Absent while the data daemon does not respond, and before version 0.6. Responses of the API omit it. */
+  relays?: RelayReport | undefined;
 }
 
 /** LockReport is a machine's own report on /etc/cvlan-lock/lock. */

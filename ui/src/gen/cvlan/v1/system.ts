@@ -4,6 +4,7 @@
 /* eslint-disable */
 import type { CaRecord } from "./ca";
 import type { Member } from "./member";
+import type { StandaloneRelayList } from "./relay";
 
 export const protobufPackage = "cvlan.v1";
 
@@ -258,7 +259,11 @@ export interface ClusterStatus {
     | string
     | undefined;
   /** The responding controller's backup directory. Without one, the newest backup that it knows of. */
-  backup?: BackupStatus | undefined;
+  backup?:
+    | BackupStatus
+    | undefined;
+  /** Absent if the cluster has no stand-alone relay. */
+  relays?: StandaloneRelayList | undefined;
 }
 
 /** BackupStatus describes how much of the log a backup has. */

@@ -65,6 +65,7 @@ static HANDLERS: LazyLock<Vec<Handler>> = LazyLock::new(|| handlers![
     openapi::serve, system::status, support::files, export::backup,
     member::list, member::add, member::get, member::update, member::remove, member::promote, member::transfer,
     ca::status, ca::replace, ca::retire, ca::readmit, cluster_key::replace,
+    relay::list, relay::add, get::<op::RelayGet>, delete::<v1::StandaloneRelay>,
     vrouter::list, vrouter::add, vrouter::get, vrouter::update, delete::<v1::VRouter>,
 
     flows::list, graph::get,

@@ -248,6 +248,9 @@ async fn replay_resource(
         Key::Webhook(_, id) => reply.with(v1::Webhook::render(source, id)?),
         Key::Rollout(_, id) => reply.with(rollout::render(source, id)?),
         Key::Member(id) => reply.with(member::render_created(source, actor, id)?),
+        Key::Relay(id) => reply.with(v1::StandaloneRelay::render(source, id)?.map(|relay| {
+            v1::RelayAddResponse { relay: Some(relay), shown_once: true, ..Default::default() }
+        })),
         Key::Vrouter(id) if route.creates() => {
             reply.with(vrouter::render_created(source, actor, id)?)
         }
@@ -293,6 +296,7 @@ impl ResourceReply<'_> {
     fn with<T: Serialize>(&self, resource: Rendered<T>) -> Result<Response, Problem> {
         let id = match self.past.key {
             Key::Member(id) => id.to_string(),
+            Key::Relay(id) => id.to_string(),
             key => key.uuid().to_string(),
         };
         let output = self.past.output(resource.body).revision(resource.revision).id(id);

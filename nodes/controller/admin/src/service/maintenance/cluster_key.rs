@@ -82,6 +82,7 @@ fn reseal_secrets(
             SecretOf::Totp => purpose::TOTP_SECRET,
             SecretOf::NoiseKey => purpose::NOISE_KEY,
             SecretOf::Webhook => purpose::WEBHOOK_SECRET,
+            SecretOf::Relay => purpose::RELAY_KEY,
         };
         let secret = Some(reseal(purpose, sealed)?);
         Ok(TenantSecret { tenant_id: tenant.text(), id: id.to_string(), secret })

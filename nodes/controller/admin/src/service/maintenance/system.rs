@@ -74,6 +74,7 @@ pub async fn status(Call { cx, .. }: Call<op::ClusterGet>) -> Reply<v1::ClusterS
         warnings: [warnings::warnings(app), offline_vpps, failing_tests].concat(),
         backup_warning: backup_deadline::warning(app),
         backup: Some(backup_status::status(app)),
+        relays: crate::service::resources::relay::list_if_any(app, state),
         log_ahead_seconds: warnings::log_ahead_ms(app) / 1000,
     };
     Ok(Output::read(head, body))

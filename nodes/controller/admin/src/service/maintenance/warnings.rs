@@ -3,6 +3,7 @@
 //! warnings.
 
 use crate::service::call::{Call, Reply};
+use crate::service::resources::relay::reachability;
 use cvlan_core::Command;
 use cvlan_core::fault::errno_strip;
 use cvlan_core::id::TenantId;
@@ -137,6 +138,7 @@ pub fn warnings(app: &App) -> Vec<String> {
         .chain(logged)
         .chain(app.streams.refused_renewals.warnings(state))
         .chain(global)
+        .chain(reachability::warnings(app, state))
         .map(|message| errno_strip(&message))
         .collect()
 }

@@ -64,7 +64,8 @@ pub async fn list(Call { cx, .. }: Call<op::MemberList>) -> Reply<v1::MemberList
     for member in &mut page.body {
         member.created_by = creators.get(&MemberId(member.id).uuid()).cloned();
     }
-    Ok(page.map(|items| v1::MemberList { items, warnings }))
+    let relays = super::relay::list_if_any(&cx.app, &cx.head.state);
+    Ok(page.map(|items| v1::MemberList { items, warnings, relays }))
 }
 
 /// The response to a creation by `actor`, without the secret.

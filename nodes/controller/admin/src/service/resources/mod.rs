@@ -16,6 +16,7 @@ pub mod node;
 pub mod oidc;
 pub mod provider;
 pub mod provisioning;
+pub mod relay;
 pub mod rollout;
 pub mod route;
 pub mod route_approval;

@@ -12,6 +12,7 @@ use cvlan_core::fault::{errno_strip, faults_read};
 use cvlan_core::id::NodeId;
 use cvlan_core::name::sanitize_text;
 use cvlan_core::node::NodeCommand;
+use cvlan_core::relay_report::normalize_report;
 use cvlan_core::rules::DETAILS_LEVEL;
 use cvlan_core::ssh_state::is_version_outdated;
 use cvlan_core::state::Node;
@@ -84,6 +85,7 @@ fn sanitize(health: v1::Health) -> v1::Health {
         warnings: texts(&health.warnings, WARNINGS_MAX),
         faults: faults_read(&health.faults),
         lock: health.lock.as_ref().map(sanitize_lock),
+        relays: health.relays.map(normalize_report),
         ..health
     }
 }

@@ -10,6 +10,9 @@
 //!  VRouterAlive           from a voter? ─► this member leads? ─► its VRouterMemory
 //!  IdentityProbe          from any member ─► is the node's stream here alive?
 //!  LockReport             from any member ─► the last report on the node's stream here
+//!  RelayReport            from any member ─► the same, for the node's relays
+//!  RelayProbes            from any member ─► how many machines here reach each stand-alone relay
+//!  RelayKeys              from any member ─► the ticket keys of the UDP relays
 //!  AppStatuses            from any member ─► waits for a change of the soft state of apps
 //!  AppProbe               from any member ─► has this member a change, a client that waits for a login, or a stalled log?
 //!  ObservationsAfter      from a voter? ─► waits for a change of the flows and logins
@@ -33,6 +36,7 @@ use crate::cluster::runtime::PeerContext;
 use crate::cluster::voter_client::{QUESTION_UNKNOWN, RESPONSE_BYTES_MAX, RESPONSE_TIMEOUT};
 use crate::http::body::BODY_LARGE_MAX;
 use crate::http::peer::{Membership, membership_of};
+use crate::http::relay::udp;
 use crate::http::server::Client;
 use crate::security::acme::WebCertificate;
 use crate::security::ca::{ANY_MEMBER, Csr, Host, MemberPeer};
@@ -181,6 +185,16 @@ impl RequestHandler<'_> {
                 let body = report.map(|it| prost::Message::encode_length_delimited_to_vec(&*it));
                 Ok(VoterAnswer { body: body.unwrap_or_default(), ..VoterAnswer::default() })
             }
+            Some(Kind::RelayKeys(_)) => Ok(self.respond_with(udp::keys_body)),
+            Some(Kind::RelayProbes(_)) => Ok(self.respond_with(|app| {
+                prost::Message::encode_to_vec(
+                    &app.streams.count_relay_probes(&app.log.head().state),
+                )
+            })),
+            Some(Kind::RelayReport(node)) => Ok(self.respond_with(|app| {
+                let report = node.parse().ok().and_then(|node| app.streams.relay_report(node));
+                report.map(|it| prost::Message::encode_to_vec(&*it)).unwrap_or_default()
+            })),
             Some(Kind::WebhookPosition(request)) => {
                 Ok(self.webhook_position(peer, &request).await?)
             }
@@ -208,6 +222,12 @@ impl RequestHandler<'_> {
             )
             .into()),
         }
+    }
+
+    /// The body is empty while this controller is starting.
+    fn respond_with(&self, body: impl FnOnce(&App) -> Vec<u8>) -> VoterAnswer {
+        let app = self.routers.borrow().as_ref().map(|routers| routers.app.clone());
+        VoterAnswer { body: app.as_deref().map(body).unwrap_or_default(), ..VoterAnswer::default() }
     }
 
     async fn request(&self, forwarded: ForwardedRequest) -> Result<VoterAnswer, RequestFailure> {

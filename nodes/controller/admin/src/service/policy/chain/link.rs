@@ -45,6 +45,10 @@ impl LinkStatus {
         Self { remedy: remedy.into(), ..self }
     }
 
+    pub fn with_note(self, note: &str) -> Self {
+        Self { text: format!("{}; {note}", self.text), ..self }
+    }
+
     pub fn into_proto(self, kind: &str) -> v1::ChainLink {
         let Self { state, text, remedy, .. } = self;
         v1::ChainLink { kind: kind.to_owned(), state: state.to_owned(), text, remedy }

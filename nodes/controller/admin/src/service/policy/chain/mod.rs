@@ -8,6 +8,7 @@
 pub(crate) mod end;
 pub(crate) mod link;
 mod lock;
+mod relay;
 pub(crate) mod rules;
 mod shadowed;
 mod tailscale;
@@ -86,7 +87,13 @@ pub fn get(cx: &CallContext) -> Reply<v1::Chain> {
              prefixes with `cvlanctl route update --as`"
                 .to_owned(),
         ),
-        false => check_path(live, state, tenant, one, other),
+        false => {
+            let link = check_path(live, state, tenant, one, other);
+            match live {
+                Some(app) => relay::amend(link, app, state, tenant, [one, other]),
+                None => link,
+            }
+        }
     };
     let are_peers = rules.as_ref().is_some_and(|link| !link.is_broken());
     let literal = ["to", "from"].iter().find_map(|end| params.get(end)?.parse::<IpAddr>().ok());

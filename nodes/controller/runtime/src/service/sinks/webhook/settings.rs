@@ -16,7 +16,7 @@ pub(super) const RECOVERED: &str = "node.recovered";
 pub(super) const PENDING_APPROVAL: &str = "node.pending_approval";
 
 /// Their events belong to no tenant.
-const CLUSTER_NOUNS: [&str; 3] = ["system.", "member.", "vrouter."];
+const CLUSTER_NOUNS: [&str; 4] = ["system.", "member.", "vrouter.", "relay."];
 const OWN_OPTIONS: [&str; 3] = ["secret-file", "ca-file", "offline-after"];
 const FILTER_OPTIONS: [&str; 3] = ["type", "tenant", "tag"];
 
