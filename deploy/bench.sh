@@ -23,6 +23,13 @@ case $name in
     supporting=(cvlan-lab cvlan-api)
     [ "$name" != gateways ] || only=(--only=gateway_{wireguard_go,software,vpp})
     ;;
+  # The kernel generates their load. Each part is long enough for one round.
+  relayed | relayed_*)
+    measured=(cvlan-api cvlan-machine)
+    supporting=(cvlan-lab)
+    [ "$name" != relayed ] || only=(--only=relayed_{throughput,singly,limit,loss,latency,switch,pause,memory,flood})
+    only+=(--rounds=1)
+    ;;
   # Timers decide its result.
   partition)
     measured=(cvlan-api)

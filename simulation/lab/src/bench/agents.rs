@@ -29,6 +29,7 @@ use std::time::Duration;
 /// A machine's binaries, relative to its directory.
 const CVLAND: &str = "bin/cvland";
 const CTRL: &str = "bin/cvlan-ctrl";
+const CLI: &str = "bin/cvlancli";
 /// 198.18.0.0/15 is reserved for benchmarks (RFC 2544).
 pub(super) const ADDRESSES: [&str; 2] = ["198.18.0.1", "198.18.0.2"];
 
@@ -187,10 +188,11 @@ impl Machine {
     ) -> anyhow::Result<Self> {
         let dir = bench.dir()?;
         let file = |name: &str| dir.path().join(name);
-        // As in an installation, both binaries are one file. Each machine has its own copy.
+        // As in an installation, the binaries are one file. Each machine has its own copy.
         std::fs::create_dir(file("bin"))?;
         std::fs::copy(program("cvlan-machine")?, file(CVLAND))?;
         std::fs::hard_link(file(CVLAND), file(CTRL))?;
+        std::fs::hard_link(file(CVLAND), file(CLI))?;
         let mut cvland = if launch.is_lockable {
             create_lock_dir(&file("etc"))?;
             with_private_lock(&file("etc").canonicalize()?, &file(CVLAND))
@@ -210,6 +212,19 @@ impl Machine {
         let path = self.dir.path().join("etc/cvlan-lock/lock");
         let mut file = File::options().write(true).create_new(true).mode(0o644).open(path)?;
         Ok(file.write_all(text.as_bytes())?)
+    }
+
+    /// Runs `cvlancli set` with these flags.
+    pub(super) fn set_preferences(&self, at: &Namespace, flags: &[&str]) -> anyhow::Result<()> {
+        let dir = self.dir.path();
+        let mut command = Command::new(dir.join(CLI));
+        command.arg("--state-dir").arg(dir.join("ctrl"));
+        command.arg("--ctrl-socket").arg(dir.join("ctrl.sock")).arg("set").args(flags);
+        let output = at.run_inside(|| Ok(command.output()?))?;
+        if !output.status.success() {
+            bail!("cvlancli set: {}", String::from_utf8_lossy(&output.stderr).trim());
+        }
+        Ok(())
     }
 
     fn ctrl(dir: &Path, verb: &[&str]) -> Command {

@@ -23,6 +23,7 @@ mod limits;
 mod load;
 mod machines;
 mod maps;
+mod nat;
 mod offboarding;
 mod page;
 mod pairs;
@@ -32,6 +33,7 @@ mod policy;
 mod process;
 mod ready;
 mod record;
+mod relayed;
 mod replay;
 mod ssh;
 mod store;
@@ -251,6 +253,15 @@ pub const FIGURES: &[Figure] = &[
     beside("rss_controller", "MiB", None, None, https::rss_controller),
     beside("rss_agent", "MiB", None, None, agents::rss_agent),
     beside("pairs", "ms", None, None, pairs::pairs),
+    beside("relayed_throughput", "Mbit/s", None, None, relayed::throughput),
+    beside("relayed_singly", "Mbit/s", None, None, relayed::without_offload),
+    beside("relayed_limit", "Mbit/s", None, None, relayed::default_limit),
+    beside("relayed_loss", "Mbit/s", None, None, relayed::throughput_with_loss),
+    beside("relayed_latency", "ms", None, None, relayed::latency_with_loss),
+    beside("relayed_switch", "s", None, None, relayed::switch_to_udp),
+    beside("relayed_pause", "s", None, None, relayed::pause),
+    beside("relayed_memory", "MiB", None, None, relayed::idle_pairs),
+    beside("relayed_flood", "us", None, None, relayed::write_latency),
     beside("hub", "Mbit/s", None, None, hub::hub),
     beside("gateway_wireguard_go", "packets/cpu-s", None, None, gateways::wireguard_go),
     beside(

@@ -13,14 +13,14 @@
 //! in establishing a direct path.
 
 use super::agents::{Machine, Namespace, token};
+use super::nat::{Router, lan, load_nft_rules};
 use super::process::Controller;
 use super::{Bench, Sample, Skipped};
-use anyhow::{Context, anyhow, bail};
+use anyhow::{Context, anyhow};
 use serde_json::Value;
 use std::collections::BTreeMap;
-use std::io::Write;
 use std::net::Ipv4Addr;
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::scope;
@@ -44,23 +44,6 @@ const FAILURE_PINGS: (usize, f64) = (8, 1.0);
 /// Time from the first of those pings until the direct paths are cut.
 const CUT_DELAY: Duration = Duration::from_millis(2_500);
 
-/// The kind of NAT or firewall between a machine and the internet.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Router {
-    None,
-    /// Stateful firewall without NAT.
-    Firewall,
-    /// Forwards all inbound traffic for the port.
-    FullCone,
-    /// Accepts packets from any address that the machine has sent to.
-    AddressRestricted,
-    /// Accepts only replies, like a typical home router.
-    PortRestricted,
-    /// Maps a different port for each destination.
-    Symmetric,
-    NoUdp,
-}
-
 const ROUTERS: [Router; 7] = [
     Router::None,
     Router::Firewall,
@@ -70,51 +53,6 @@ const ROUTERS: [Router; 7] = [
     Router::Symmetric,
     Router::NoUdp,
 ];
-
-impl Router {
-    /// The nftables rules for the machine itself, or for the router in front of it.
-    fn rules(self) -> String {
-        let (mut before, mut after, mut more) = (String::new(), "masquerade", String::new());
-        let forward = |port: &str| {
-            format!(
-                "chain before {{ type nat hook prerouting priority dstnat; \
-                 iifname wan {port} dnat to 192.168.0.2; }}\n"
-            )
-        };
-        match self {
-            Router::None => return String::new(),
-            Router::Firewall => {
-                return "table inet guard { chain input { type filter hook input priority 0; \
-                    policy drop; ct state established,related accept; iifname != wan accept; }\n}\n"
-                    .to_owned();
-            }
-            Router::FullCone => before = forward("udp dport 51820"),
-            Router::AddressRestricted => {
-                before = forward("ip saddr @seen udp dport 51820");
-                more = "set seen { type ipv4_addr; flags dynamic,timeout; timeout 60s; }\n\
-                    chain note { type filter hook forward priority -5; \
-                    iifname lan meta l4proto udp update @seen { ip daddr }; }\n"
-                    .to_owned();
-            }
-            Router::PortRestricted => {}
-            Router::Symmetric => after = "masquerade fully-random",
-            Router::NoUdp => {
-                more = "chain block { type filter hook forward priority -5; \
-                    meta l4proto udp drop; }\n"
-                    .to_owned();
-            }
-        }
-        format!(
-            "table ip translation {{\n{more}{before}\
-             chain after {{ type nat hook postrouting priority srcnat; oifname wan {after}; }}\n}}\n\
-             table inet guard {{\n\
-             chain input {{ type filter hook input priority 0; policy drop; \
-             ct state established,related accept; iifname lan accept; }}\n\
-             chain forward {{ type filter hook forward priority 0; policy drop; \
-             ct state established,related accept; iifname lan accept; ct status dnat accept; }}\n}}\n"
-        )
-    }
-}
 
 /// `pairs`: median RTT of the first ping, in ms.
 pub(super) fn pairs(bench: &Bench) -> anyhow::Result<Sample> {
@@ -217,31 +155,6 @@ impl Side {
         self.address = own.to_owned();
         Ok(())
     }
-}
-
-/// Creates a LAN behind a router.
-fn lan(router: &Namespace) -> anyhow::Result<Namespace> {
-    let lan = Namespace::new()?;
-    router.ip(&format!("link add lan type veth peer name lan netns {}", lan.holder.0.id()))?;
-    for (namespace, own) in [(router, "192.168.0.1/24"), (&lan, "192.168.0.2/24")] {
-        namespace.ip(&format!("address add {own} dev lan"))?;
-        namespace.ip("link set lan up")?;
-    }
-    lan.ip("link set lo up")?;
-    lan.ip("route add default via 192.168.0.1")?;
-    router.run_inside(|| Ok(std::fs::write("/proc/sys/net/ipv4/ip_forward", "1")?))?;
-    Ok(lan)
-}
-
-fn load_nft_rules(at: &Namespace, rules: &str) -> anyhow::Result<()> {
-    at.run_inside(|| {
-        let mut nft = Command::new("nft").args(["-f", "-"]).stdin(Stdio::piped()).spawn()?;
-        nft.stdin.take().context("no stdin")?.write_all(rules.as_bytes())?;
-        if !nft.wait()?.success() {
-            bail!("nft rejected the rules:\n{rules}");
-        }
-        Ok(())
-    })
 }
 
 /// The result of a series of pings.
