@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Follows "Three controllers with Compose" of docs/containers.md, opens port 53, and stops the first controller: test-compose.sh ADDRESS
+# Follows "Three controllers with Compose" of docs/containers.md, opens port 53, starts a relay, and stops the first controller: test-compose.sh ADDRESS
 # It runs on a real host of nodes/testkit, after build.sh. Debian's HAProxy replaces the image from a registry.
 set -euo pipefail
 work=$(mktemp -d)
@@ -20,6 +20,7 @@ log_in() {
 }
 has_three_voters() { [ "$(cvlanctl cluster status --no-headers --columns role | grep -c 'leader\|voter')" = 3 ]; }
 can_write() { cvlanctl tenant create "after-$SECONDS"; }
+relay_listens() { docker logs cvlan-relay | grep "relays on UDP .*:$1\$"; } # PORT
 serves_zone() { busybox nslookup -type=NS vpn.example.net "$1" | grep ctl.example.net && : <"/dev/tcp/$1/53"; } # ADDRESS
 
 { echo /usr/sbin/haproxy; ldd /usr/sbin/haproxy | grep -o '/[^ ]*'; } | tar -chT - |
@@ -38,6 +39,13 @@ wait_for cvlanctl tenant zone set zoned vpn.example.net --name-servers ctl.examp
 printf '%s\n' COMPOSE_FILE=compose.yaml:compose.dns.yaml "CVLAN_DNS_ADDRESS=$1" >>.env
 docker compose up -d --pull never
 wait_for serves_zone "$1"
+
+# The image's user may not bind the second port.
+for port in 3478 443; do
+  cvlanctl cluster relay add "port-$port" --endpoint "$1:$port" 2>&1 | grep -E '^(install|echo|docker) ' | sh -e
+  wait_for relay_listens $port
+  docker rm --force cvlan-relay
+done
 
 docker compose stop m1
 wait_for can_write

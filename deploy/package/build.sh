@@ -42,7 +42,7 @@ build_tree() { # NAME UNITS PROGRAMS
   done
   [ "$1" != cvlan-gateway ] || install -m 644 "$work/archive/lib/systemd/system/vrouterd-wg."* "$tree/usr/lib/systemd/system"
   [ "$1" != cvlan ] || install -D -m 644 -t "$tree/usr/lib/sysusers.d" "$work/archive/lib/sysusers.d/cvlan.conf"
-  for unit in $2 $([ "$1" != cvlan ] || echo "${helper_units[@]}") $([ "$1" != cvlan-controller ] || echo cvlan-backup-host.{service,timer}); do
+  for unit in $2 $([ "$1" != cvlan ] || echo "${helper_units[@]}") $([ "$1" != cvlan-controller ] || echo cvlan-backup-host.{service,timer} cvlan-relay.service); do
     sed 's|/usr/local/bin|/usr/bin|' "$work/archive/lib/systemd/system/$unit" >"$tree/usr/lib/systemd/system/$unit"
   done
   install -m 644 "$work/archive/share/doc/cvlan/"{README.md,CHANGELOG.md} "$tree/usr/share/doc/$1"
@@ -178,8 +178,8 @@ build_servers() {
   SUMS=$sums perl -pe 's/\@SUMS\@/$ENV{SUMS}/' "$here/machine.sh" >"$install/machine.sh"
   package cvlan-controller "CVLAN controller for a self-hosted WireGuard mesh VPN, with cvlanctl" \
     "cvlan-api.service" "cvlan-api cvlanctl" \
-    'if [ ! -e /etc/cvlan/api.env ]; then echo "cvlan: to set up the controller, run: cvlan-api setup NAME. NAME is the DNS name or address at which machines reach it. If you have a backup, run cvlan-api restore first" >&2; false; elif [ ! -e /var/lib/cvlan-api ]; then echo "cvlan: the settings in /etc/cvlan/api.env are ready; restore a backup first, or start a new controller with: systemctl enable --now cvlan-api" >&2; false; fi' \
-    '[ ! -e /var/lib/cvlan-api ] || echo "cvlan-controller: kept /var/lib/cvlan-api, because it contains the cluster keys; to remove everything, delete it, /var/lib/cvlan-backups, /var/lib/cvlan-recovery.key, /etc/cvlan/backup-host.key, /etc/cvlan/api.env and /etc/systemd/system/cvlan-api.service.d" >&2' ""
+    'if [ ! -e /etc/cvlan/api.env ]; then echo "cvlan: to set up the controller, run: cvlan-api setup NAME. NAME is the DNS name or address at which machines reach it. If you have a backup, run cvlan-api restore first. For a stand-alone relay, run the commands that cvlanctl cluster relay add has printed" >&2; false; elif [ ! -e /var/lib/cvlan-api ]; then echo "cvlan: the settings in /etc/cvlan/api.env are ready; restore a backup first, or start a new controller with: systemctl enable --now cvlan-api" >&2; false; fi' \
+    'rm -f /etc/cvlan/relay.env; [ ! -e /var/lib/cvlan-api ] || echo "cvlan-controller: kept /var/lib/cvlan-api, because it contains the cluster keys; to remove everything, delete it, /var/lib/cvlan-backups, /var/lib/cvlan-recovery.key, /etc/cvlan/backup-host.key, /etc/cvlan/api.env and /etc/systemd/system/cvlan-api.service.d" >&2' ""
   package cvlan-gateway "CVLAN gateway for phones and other devices without an agent" \
     "vrouterd.service" "vrouterd vrouterctl" \
     '[ -e /etc/cvlan/vrouter.env ] || echo "cvlan: the gateway needs settings in /etc/cvlan/vrouter.env; cvlanctl vrouter add NAME prints them" >&2' \

@@ -67,7 +67,9 @@ for unit in $units; do set -- "$@" "lib/systemd/system/$unit"; done
 case $units in *cvlan-ctrl*)
   for unit in cvlan-user.service cvlan-helper.socket cvlan-helper@.service cvlan-ssh.socket cvlan-ssh@.service; do set -- "$@" "lib/systemd/system/$unit"; done
 esac
-case $units in *cvlan-api*) set -- "$@" lib/systemd/system/cvlan-backup-host.service lib/systemd/system/cvlan-backup-host.timer ;; esac
+case $units in *cvlan-api*)
+  for unit in cvlan-backup-host.service cvlan-backup-host.timer cvlan-relay.service; do set -- "$@" "lib/systemd/system/$unit"; done
+esac
 for program in $programs; do set -- "$@" "bin/$program"; done
 for file in "$@"; do
   file=/usr/local/$file
@@ -107,6 +109,10 @@ for unit in $units; do
   if systemctl is-active -q "$unit"; then action=restart; elif systemctl is-enabled -q "$unit"; then action=start; else continue; fi
   if is_allowed "$unit" $action; then set -- "$@" "$unit"; fi
 done
+# Only an administrator starts a stand-alone relay.
+case $units in *cvlan-api*)
+  if systemctl is-active -q cvlan-relay.service && is_allowed cvlan-relay.service restart; then set -- "$@" cvlan-relay.service; fi
+esac
 # The old programs are still running, so traffic stops only during the restart. With --no-block, a service that never
 # becomes ready cannot block the package manager.
 [ $# = 0 ] || systemctl --no-block restart "$@" || true
@@ -155,6 +161,8 @@ stop_units cvlan-upgrade.path
 stop_units cvlan-upgrade.service cvlan-update.service cvlan-update-trial.service 2>/dev/null
 END
 esac
+# The package stops and disables the relay's unit, but never enables it.
+case $units in *cvlan-api*) units+=' cvlan-relay.service' ;; esac
 echo "stop_units $units" >>"$out/prerm"
 case $units in *cvlan-ctrl*)
   cat >>"$out/prerm" <<'END'

@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
 # Tests installation, updates and rollbacks in containers with systemd: deploy/package/test-fleet.sh PACKAGES [SUITE]
 # PACKAGES is the directory in which test.sh has built the .deb files of version 1.0.
-# Every suite begins with `setup`, the install command and a ping. SUITE selects what follows:
+# Every suite begins with `setup`, the install command, a ping and a stand-alone relay. SUITE selects what follows:
 #   install    nothing
-#   lifecycle  (default) one rollback, one update, a lock, DNS, a gateway, a restore and the controller's user.
+#   lifecycle  (default) one rollback, one update, a lock, DNS, a gateway, a relay's own host, a restore and the controller's user.
 #   user       an upgrade from an agent that runs as root, and its rollbacks. `lifecycle` includes it.
 #   fleet      updates under faults, updates from and to the released updater, a rollout and a cluster.
 # RELEASED_MACHINE=FILE names a real released machine package, instead of today's programs with the released updater.
@@ -121,6 +121,17 @@ on good 'systemctl stop busy'
 wait $! || failed good "the install command with sudo"
 until_on good 'ping -c 1 -W 1 anchor.office.internal'
 echo "from installation to the first ping: $((SECONDS - begun)) s"
+
+# Runs the commands that `cluster relay add` prints. The port is privileged, and the relay is not.
+start_relay() { # MACHINE ADDRESS
+  local commands
+  commands=$(on ctl "cvlanctl cluster relay add $1 --endpoint $2:443 2>/dev/null") || failed ctl "cluster relay add"
+  must "$1" "set -e; $commands"
+  must "$1" '[ "$(stat -c %u "/proc/$(systemctl show -P MainPID cvlan-relay)/")" -gt 0 ]'
+  until_on anchor "cvlan-ctrl status -o json | grep -A 3 '\"name\": \"$1\"' | grep '\"reached\"'"
+}
+start_relay ctl 10.99.0.1
+must ctl 'cvlanctl cluster relay remove ctl --yes && systemctl disable --now cvlan-relay && rm /etc/cvlan/relay.env'
 [ "$suite" != install ] || exit 0
 
 must good 'runuser -u ann -- cvlancli peers anchor && ! runuser -u ann -- cvlancli leave --yes'
@@ -467,8 +478,27 @@ case_restore() {
   echo "a restored controller runs after setup"
 }
 
+# The package starts no controller. An upgrade restarts the relay only if it is running.
+case_relay_host() {
+  local install='dpkg -i /shared/cvlan-controller_1.0_*.deb'
+  local before
+  container_add relay "10.99.0.$((++at))/24"
+  must relay "$install"
+  start_relay relay "10.99.0.$at"
+  before=$(on relay 'systemctl show -P InvocationID cvlan-relay')
+  must relay "$install"
+  until_on relay "systemctl is-active cvlan-relay && [ \$(systemctl show -P InvocationID cvlan-relay) != $before ]"
+  must relay "systemctl stop cvlan-relay && $install && [ \$(systemctl is-active cvlan-relay) = inactive ]"
+  must relay '! systemctl is-active cvlan-api && [ ! -e /var/lib/cvlan-api ]'
+  must relay 'systemctl start cvlan-relay && dpkg -r cvlan-controller && ! systemctl is-active cvlan-relay'
+  must ctl 'cvlanctl cluster relay remove relay --yes'
+  container_remove relay
+  echo "a stand-alone relay runs without a controller on its host"
+}
+
 [ "$suite" != user ] || { case_agent_user; exit; }
 if [ "$suite" = lifecycle ]; then
+  case_relay_host
   until_on good 'cvlan-ctrl status --check'
   begun=$SECONDS
   start_update good no-ctrl

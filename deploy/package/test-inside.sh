@@ -43,10 +43,15 @@ for program in cvland cvlanctl vrouterd; do
   $program --version | grep -q "^$program "
 done
 has /usr/share/man/man1/cvlanctl-node-create.1.gz
+has /usr/share/man/man1/cvlan-api-relay.1.gz
 has /usr/share/cvlan/install/machine.sh
 has /usr/share/bash-completion/completions/cvlancli
 has /etc/systemd/system/multi-user.target.wants/cvland.service
 lacks /etc/systemd/system/multi-user.target.wants/cvlan-api.service
+relay_link=/etc/systemd/system/multi-user.target.wants/cvlan-relay.service
+lacks $relay_link
+systemctl enable -q cvlan-relay.service && touch /etc/cvlan/relay.env
+[ "$(readlink -f $relay_link)" = /usr/lib/systemd/system/cvlan-relay.service ]
 rm /etc/systemd/system/multi-user.target.wants/cvland.service
 has $update
 interrupt_update installed
@@ -67,6 +72,8 @@ has /var/lib/cvlan
 [ "$(grep -c cvlan /etc/hosts)" = 0 ]
 dpkg -P cvlan cvlan-controller cvlan-gateway >/dev/null 2>&1
 lacks /var/lib/cvlan
+lacks /etc/cvlan/relay.env
+[ ! -L $relay_link ]
 has /var/lib/cvlan-api
 
 # dpkg: a locked machine refuses only the versions that ignore the lock.
