@@ -168,7 +168,8 @@ for ns in a b c; do
   took=$(($(now_ms) - at)); [ $took -gt $slowest ] && slowest=$took
 done
 ok "joined; the slowest took $slowest ms from the start of its cvlan-ctrl to its first ping"
-path() { agent "$1" | awk -F'"' -v peer="$2" '$2 == "name" { name = $4 } $2 == "path" && name == peer { print $4 }'; } # from to
+peer_field() { agent "$1" | awk -F'"' -v peer="$2" -v key="$3" '$2 == "name" { name = $4 } $2 == key && name == peer { print $4 }'; } # from to key
+path() { peer_field "$1" "$2" path; } # from to
 path_is() { [ "$(path "$1" "$2")" = "$3" ]; }
 until_true "b and c reach each other through the relay" path_is b c relayed
 ok "b ↔ c, both behind NAT: $(path b c) by the controller, which cannot decrypt their packets"
@@ -178,6 +179,12 @@ for from in a b c; do for to in a b c; do
   until_true "$from → $to over IPv6" one_ping $from "${ipv6[$to]}"
 done; done
 ok "all machines ping each other over IPv4 and IPv6 through WireGuard"
+# A pair looks for a UDP relay only while it has traffic.
+relays_over_udp() { one_ping "$1" "${ipv4[$2]}" && [ "$(peer_field "$1" "$2" relay_transport)" = udp ]; } # from to
+until_true "b relays to c over UDP" relays_over_udp b c
+until_true "c relays to b over UDP" relays_over_udp c b
+ok "b ↔ c: the first packets were relayed over TCP, and the pair has moved to UDP. cvlancli peers on b:"
+in_ns b "$bin/cvlancli" --state-dir "$work/b/ctrl" --ctrl-socket "$work/b/ctrl.sock" peers c | sed 's/^/    /'
 
 routers_blackhole delete
 until_true "a and b have a direct path" path_is a b direct
