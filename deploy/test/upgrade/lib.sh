@@ -218,6 +218,27 @@ cli() { on "$1" cvlancli --ctrl-socket "/run/$1/ctrl.sock" --state-dir "$HOME/$1
 
 is_connected() { cli "$1" status -o json | jq -e .connected; } # HOST
 
+# Starts two machines that reach the controller, but not each other.
+start_relayed_pair() { # HOST HOST
+  local host
+  for host in "$@"; do
+    start_machine "$host"
+    bridge link set dev "to-$host" isolated on
+  done
+}
+# A released agent reports no transport, and has only TCP.
+relays_over() { # udp|tcp HOST PEER
+  reaches "$2" "$(address_of "$3")" &&
+    cli "$2" peers "$3" -o json | jq -e --arg transport "$1" '.[0] | .path == "relayed" and (.relay_transport // "tcp") == $transport'
+}
+# The pings last long enough for a pair to move to UDP if it can.
+stays_on_tcp() { # HOST PEER
+  eventually relays_over tcp "$1" "$2"
+  on "$1" ping -nc 20 -i 0.2 "$(address_of "$2")"
+  eventually relays_over tcp "$1" "$2"
+  eventually relays_over tcp "$2" "$1"
+}
+
 # Runs a vrouter on the host `neighbour`.
 start_vrouter() { # [FLAG…]
   start vrouter ip netns exec neighbour vrouterd --endpoint 192.0.2.100:51900 --state-dir "$HOME/vrouter" --socket /run/vrouter.sock "$@"
