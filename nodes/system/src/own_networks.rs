@@ -3,7 +3,7 @@
 //! The kernel queues a notification as a part of each change. A caller that refreshes before it forwards a packet therefore
 //! knows every network that the machine had when the packet arrived.
 
-use crate::interfaces::Interfaces;
+use crate::interfaces::{Interfaces, host_addresses};
 use crate::platform::RouteFeed;
 use cvlan_base::net::internet::non_internet_ranges;
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
@@ -93,7 +93,11 @@ impl Snapshot {
         let mut feed = RouteFeed::open(ifname)?;
         let interfaces = Interfaces::read()?;
         let (links, tunnels) = (interfaces.networks(ifname), interfaces.tunnels(ifname));
-        let addresses = links.iter().chain(&tunnels).map(IpNet::addr).collect();
+        // `interfaces` omits the loopback interface, where a routed host has its public addresses.
+        let mut addresses = host_addresses()?;
+        let in_cvlan = interfaces.addresses.iter().filter(|it| it.interface == ifname);
+        let in_cvlan = Vec::from_iter(in_cvlan.map(|it| it.net.addr()));
+        addresses.retain(|it| !it.is_loopback() && !in_cvlan.contains(it));
         let snapshot = Self { addresses, prefixes: Vec::new() };
 
         let mut networks = BTreeSet::from_iter(links.into_iter().map(link_prefix).chain(tunnels));
@@ -158,6 +162,10 @@ mod tests {
             ("addr add 2001:db8::2/128 dev lan nodad", "[2001:db8::/64]"),
             (
                 "addr add 2001:db8::2/64 dev lan; route add 2001:db8::/56 via fe80::1 dev lan",
+                "[2001:db8::/56]",
+            ),
+            (
+                "addr add 2001:db8::2/128 dev lo nodad; route add 2001:db8::/56 via fe80::1 dev lan",
                 "[2001:db8::/56]",
             ),
             ("route add 198.51.100.0/24 dev lan table 7", "[198.51.100.0/24]"),

@@ -59,6 +59,10 @@ impl AccessTable {
         self.host_addresses = addresses;
     }
 
+    pub fn host_addresses(&self) -> &BTreeSet<IpAddr> {
+        &self.host_addresses
+    }
+
     /// Marks the filter as stale if this update of the map affects it. Returns true in that case.
     pub fn invalidate(&mut self, diff: &MapDiff) -> bool {
         if let Some(flow_log) = &self.flow_log {

@@ -25,20 +25,31 @@ pub struct ClosedNetworks {
     pub(crate) own: Arc<OwnNetworks>,
     /// Its local addresses are open, and its remote ones are closed. It takes precedence over `own`.
     routes: Lock,
+    /// The host's addresses that the filter knows. It would evaluate a newer address as a part of the internet.
+    filtered: BTreeSet<IpAddr>,
 }
 
 impl ClosedNetworks {
     /// `served` are the machine's CVLAN addresses and subnets. `excluded` are the longer prefixes of other routers.
-    pub fn new(own: Arc<OwnNetworks>, mut served: Lock, excluded: &[IpNet]) -> Self {
+    pub fn new(
+        own: Arc<OwnNetworks>,
+        mut served: Lock,
+        excluded: &[IpNet],
+        filtered: BTreeSet<IpAddr>,
+    ) -> Self {
         excluded.iter().for_each(|it| served.add_peer(PublicKey::default(), *it));
-        Self { own, routes: served }
+        Self { own, routes: served, filtered }
     }
 
-    /// The host's own addresses stay open, because it has access rules for its ports.
+    /// The host's own addresses open once the filter applies the node's access rules to them.
     fn contains(&self, address: IpAddr) -> bool {
-        !self.routes.is_local(address)
-            && (self.routes.is_remote(address) || self.own.contains(address))
-            && !self.own.is_host_address(address)
+        if self.routes.is_local(address) {
+            return false;
+        }
+        if self.own.is_host_address(address) {
+            return !self.filtered.contains(&address);
+        }
+        self.routes.is_remote(address) || self.own.contains(address)
     }
 }
 
@@ -102,7 +113,7 @@ mod tests {
         served.add_local(prefix("10.0.0.0/8"));
         served.add_local(prefix("10.1.1.0/24"));
         let own = Arc::new(OwnNetworks::new("cvlan0"));
-        let closed = ClosedNetworks::new(own, served, &[prefix("10.1.0.0/16")]);
+        let closed = ClosedNetworks::new(own, served, &[prefix("10.1.0.0/16")], BTreeSet::new());
         for (address, is_closed) in [("10.0.0.1", false), ("10.1.0.1", true), ("10.1.1.1", false)] {
             assert_eq!(closed.contains(address.parse().unwrap()), is_closed, "{address}");
         }

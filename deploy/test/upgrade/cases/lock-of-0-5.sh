@@ -15,7 +15,7 @@ check_access
 routes_into db cvlan0 192.168.7.3
 
 upgrade
-eventually prints 'too old to report' cvlanctl why nas db
+eventually prints 'does not report whether' cvlanctl why nas db
 start_machine db
 check_access
 fails routes_into db cvlan0 192.168.7.3

@@ -97,6 +97,27 @@ mod tests {
     use crate::ctrl::status::{PeerStatus, UNREACHED};
 
     #[test]
+    fn an_ipv6_fault_does_not_block_the_internet() {
+        for (network, text) in [("::/0", "only IPv4"), ("0.0.0.0/0", "is blocked")] {
+            let gw = PeerStatus {
+                node_id: "gw".into(),
+                name: "gw".into(),
+                internet: vec!["0.0.0.0/0".into(), "::/0".into()],
+                ..PeerStatus::default()
+            };
+            let mut status = Status {
+                exit: Some("gw".into()),
+                data_plane: Some("a.1".into()),
+                peers: vec![gw],
+                ..Status::default()
+            };
+            status.add_peer_fault("gw", "forwarding is disabled", &[network.to_owned()]);
+            status.check_exit_node();
+            assert!(status.warnings[0].detail.contains(text), "{network}");
+        }
+    }
+
+    #[test]
     fn exit_node_fault_is_shown_with_its_reported_detail() {
         let peer = |name: &str, path: &str, internet: &[&str]| PeerStatus {
             node_id: name.into(),

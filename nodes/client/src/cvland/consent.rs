@@ -81,7 +81,7 @@ impl<T: Tunnel> Daemon<T> {
         self.limit_routes(routes)
     }
 
-    /// Call this after a change of the lock or the network map.
+    /// Call this after a change of the lock, the network map or the host's addresses.
     pub(super) fn share_consent(&mut self) {
         let own = self.config.iter().flat_map(|it| &it.addresses).map(|it| IpNet::from(it.addr()));
         let subnets = self.routes.local_subnets().map(|it| it.network);

@@ -33,7 +33,8 @@ impl<T: Tunnel> Daemon<T> {
             self.own_networks.refresh();
             let open = served.iter().copied().filter(|it| !is_internet(it));
             let open = local_table(open.chain([EXIT_RESOLVER.ip().into()]));
-            ClosedNetworks::new(self.own_networks.clone(), open, &excluded)
+            let filtered = self.access.host_addresses().clone();
+            ClosedNetworks::new(self.own_networks.clone(), open, &excluded, filtered)
         })
     }
 

@@ -64,6 +64,9 @@ fn an_exit_node_forwards_to_its_own_networks_only_with_a_subnet_route() {
         wait_for_text(&format!("does not forward to its own network {network}"), why);
     }
 
+    let why_wider = || controller.ctl("-t acme why laptop subnet:198.51.100.0/23");
+    wait_for_text("does not forward to the part 198.51.100.0/24", why_wider);
+
     // A DHCPv6 client reserves its delegated prefix with such a route.
     ip(&format!("-n {} route add unreachable 2001:db8:7::/56", hosts[0].0));
     wait_for_status(&gw, "2001:db8:7::/56");

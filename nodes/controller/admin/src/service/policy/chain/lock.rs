@@ -98,9 +98,16 @@ impl LockCheck<'_> {
         let via = &exit.name;
         let own = exit.endpoints.iter().filter_map(|it| it.parse::<SocketAddr>().ok());
         let own = Vec::from_iter(own.map(|it| IpNet::from(it.ip())));
-        let is_asked = |network: &IpNet| {
-            destination.asked.iter().any(|it| network.contains(it) && !own.contains(it))
-        };
+        let is_asked = |network: &IpNet| destination.asked.iter().any(|it| network.contains(it));
+
+        if let Some(address) = destination.asked.iter().find(|it| own.contains(it)) {
+            return Some(doubtful(
+                format!("{} may be an address of the exit node {via} itself", address.addr()),
+                format!(
+                    "the access rules for {via} then apply; run `cvlanctl why` with {via} as the destination"
+                ),
+            ));
+        }
 
         let report = self.fetch_report(exit);
         let Some(report) = report else {
@@ -115,6 +122,15 @@ impl LockCheck<'_> {
         // Older agents close no network.
         let closed = &report.limits.as_ref()?.closed_networks;
         let Some(network) = parse(closed).find(is_asked) else {
+            let is_part = |network: &IpNet| destination.asked.iter().any(|it| it.contains(network));
+            if let Some(part) = parse(closed).find(is_part) {
+                return Some(doubtful(
+                    format!(
+                        "the exit node {via} does not forward to the part {part}, its own network"
+                    ),
+                    format!("add a subnet route: `cvlanctl route add {part} --via {via}`"),
+                ));
+            }
             let text = format!("the exit node {via} has more own networks than it can report");
             return (closed.len() >= LIST_MAX && !destination.asked.is_empty())
                 .then(|| doubtful(text, format!("check `ip route show table all` on {via}")));
@@ -152,6 +168,16 @@ impl LockCheck<'_> {
         (self.are_peers && omits_admitted != omits_refused).then_some(omits_admitted)
     }
 
+    /// A request without an address family also needs the exit node's IPv6 route.
+    fn may_omit_ipv6_exit(&self, limits: Option<&AddressLimits>, exit: &Node) -> bool {
+        let default = IpNet::V6(Default::default());
+        let mut routes = self.tenant.routes_via(exit.id);
+        self.is_ipv6.is_none()
+            && exit.ipv6.is_some()
+            && routes.any(|(route, is_active)| is_active && route.prefix == default)
+            && limits.and_then(|it| lists(&it.ipv6_exits, exit)) != Some(true)
+    }
+
     /// The addresses behind an admitted subnet router or exit node.
     fn check_network(
         &self,
@@ -166,6 +192,9 @@ impl LockCheck<'_> {
         });
         let other = &router.name;
         match is_listed {
+            Some(true) if far.prefix.is_none() && self.may_omit_ipv6_exit(limits, router) => {
+                Verdict::MayRefuse(format!("its lock file must also list ::/0 for {other}"))
+            }
             // The file may lack the machine's own IPv6 address.
             Some(true) => self.check_ipv6(limits, router),
             Some(false) => {
