@@ -98,7 +98,7 @@ impl Verb {
                 client.pin_active_ca(&CaStatus { waiting: Vec::new(), ..before });
                 print_message(
                     "retired the previous certificate authority and deleted the tokens created \
-                     before the rotation; take a new backup, and copy keys/ from a voter again",
+                     before the rotation. Without a recovery key, take a new backup, and copy keys/ from a voter again",
                 );
                 Ok(())
             }

@@ -33,7 +33,7 @@ impl Verb {
         confirm("rotate the cluster key and revoke all user sessions", yes)?;
         client.fetch(ClusterKeyRotate).await?;
         print_message(
-            "rotated the cluster key; log in again (cvlanctl login), take a new backup, and copy keys/ from a voter again",
+            "rotated the cluster key; log in again (cvlanctl login). Without a recovery key, take a new backup, and copy keys/ from a voter again",
         );
         Ok(())
     }

@@ -40,9 +40,10 @@ pub(super) fn check_marker(
     }
     if should_advance || recorded.is_none() {
         let next = path_of(now_ms().max(found.unwrap_or(0).saturating_add(1)));
-        match found {
-            Some(number) => fs::rename(path_of(number), &next)?,
-            None => drop(File::create(&next)?),
+        // A rename would keep the file's time, and a script that deletes old files would then delete the marker.
+        File::create(&next)?;
+        if let Some(number) = found {
+            fs::remove_file(path_of(number))?;
         }
         File::open(dir)?.sync_all()?;
         file_write(data, MARKER_RECORD, next.to_string_lossy().as_bytes(), 0o600)?;
@@ -62,6 +63,8 @@ mod tests {
         for (what, script, dir, wanted) in [
             ("the first use", "mkdir a", "a", true),
             ("unchanged", "cp -r a copy; cp backup-marker old", "a", true),
+            ("an old marker", "touch -t 200001010000 a/.*.marker", "a", true),
+            ("a retention script", "find a -type f -mtime +30 -delete", "a", true),
             ("gone", "mv a disk", "a", false),
             ("an empty mount point", "mkdir a", "a", false),
             ("an old copy", "rmdir a; mv copy a", "a", false),
