@@ -15,7 +15,7 @@ step("a new relay shows its commands once, and its state is unknown", async () =
   await dialog().getByLabel("Name").fill("fra");
   await dialog().getByLabel("Endpoints").fill("192.0.2.1, [2001:db8::1]:3478");
   await button("Add relay", dialog()).click();
-  await dialog().getByText("CVLAN_RELAY_KEY=cvr_").waitFor();
+  await dialog().getByText("CVLAN_RELAY_KEY=cvu_").waitFor();
   await axeCheck(page, "relay-setup", shot);
   await button("Done").click();
   await section().getByText("192.0.2.1:8444, [2001:db8::1]:3478").waitFor();

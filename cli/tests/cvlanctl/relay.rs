@@ -11,7 +11,7 @@ async fn a_relay_is_added_watched_and_removed() {
     let (shell, [_, db]) = office(&controller).await;
     assert!(!printed(&shell, "cluster status").contains("relay"));
     let added = printed(&shell, "cluster relay add fra --endpoint 192.0.2.1");
-    for expected in ["CVLAN_RELAY_KEY=cvr_", "UDP port 8444", "--now cvlan-relay", "docker run"] {
+    for expected in ["CVLAN_RELAY_KEY=cvu_", "UDP port 8444", "restart cvlan-relay", "docker run"] {
         assert!(added.contains(expected), "{added}");
     }
     assert!(printed(&shell, "cluster relay list").contains("unknown"));

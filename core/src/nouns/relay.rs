@@ -84,6 +84,13 @@ fn check_name(state: &State, name: &str) -> Result<(), Rejection> {
     Ok(())
 }
 
+/// No top-level domain is a number, so `10.0.0.300` is not a name.
+fn is_mistyped_ipv4(endpoint: &str) -> bool {
+    let host = endpoint.rsplit_once(':').map_or(endpoint, |(host, _)| host);
+    let last_label = host.rsplit('.').next().unwrap_or_default();
+    last_label.parse::<u64>().is_ok() && host.parse::<std::net::Ipv4Addr>().is_err()
+}
+
 fn check_endpoints(state: &State, endpoints: &[String]) -> Result<(), Rejection> {
     let invalid = |detail: String| Err(Rejection::invalid("address_invalid", detail));
     if !(1..=ENDPOINTS_MAX).contains(&endpoints.len()) {
@@ -92,7 +99,7 @@ fn check_endpoints(state: &State, endpoints: &[String]) -> Result<(), Rejection>
     }
     for (index, endpoint) in endpoints.iter().enumerate() {
         let is_same = |other: &String| other.eq_ignore_ascii_case(endpoint);
-        if address_check(endpoint).is_err() {
+        if address_check(endpoint).is_err() || is_mistyped_ipv4(endpoint) {
             return invalid(format!(
                 "{endpoint:?} is not a HOST:PORT to which machines can send; use a DNS name or an \
                  IP address, and put an IPv6 address in brackets"
@@ -294,6 +301,7 @@ mod tests {
             (add("ams", &["a:1", "a:1"]), "address_invalid"),
             (add("ams", &["a"]), "address_invalid"),
             (add("ams", &["a:0"]), "address_invalid"),
+            (add("ams", &["192.0.2.300:8444"]), "address_invalid"),
             (add("ams", &["0.0.0.0:8444"]), "address_invalid"),
             (add("ams", &["https://a:8444"]), "address_invalid"),
         ] {

@@ -23,6 +23,17 @@ pub enum OverlapMode {
     Cvlan,
 }
 
+/// How packets reach a relay.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
+#[serde(rename_all = "snake_case")]
+pub enum RelayTransport {
+    /// UDP where it works for both machines, and else TCP
+    #[default]
+    Auto,
+    /// Always TCP: for a network that throttles UDP, or for bulk transfers on a link with random loss
+    Tcp,
+}
+
 /// An interface name, which may end in a wildcard.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String")]
@@ -59,6 +70,7 @@ pub struct HostPreferences {
     pub offered_routes_only: bool,
     /// Off in the file of an older version. A new enrolment turns it on.
     pub tailscale_exemption: bool,
+    pub relay_transport: RelayTransport,
     pub overlap: OverlapMode,
     pub exit_lan_access: bool,
     pub docker_short_names: bool,
@@ -79,6 +91,9 @@ pub struct HostChange {
     /// A daemon of 0.5 refuses this field.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tailscale_exemption: Option<bool>,
+    /// A daemon of 0.5 refuses this field.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub relay_transport: Option<RelayTransport>,
     pub overlap: Option<OverlapMode>,
     pub exit_lan_access: Option<bool>,
     pub docker_short_names: Option<bool>,
@@ -131,6 +146,7 @@ impl Default for HostPreferences {
             accept_dns: true,
             offered_routes_only: false,
             tailscale_exemption: false,
+            relay_transport: RelayTransport::default(),
             overlap: OverlapMode::default(),
             exit_lan_access: true,
             docker_short_names: false,

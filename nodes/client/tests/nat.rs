@@ -27,6 +27,7 @@ mod ranges;
 mod real_hosts;
 mod routes;
 mod rules;
+mod udp_relay;
 mod user_control;
 mod userspace;
 mod web_page;

@@ -37,6 +37,7 @@ mod recovery_key;
 mod restore;
 mod service_user;
 mod setup;
+mod standalone_relay;
 mod test_webhooks;
 
 /// The same exit code as clap's.
@@ -108,6 +109,10 @@ turn on a continuous backup to /var/lib/cvlan-backups, and get a recovery key. M
 need to reach port 8444 (TCP and UDP), users port 8443. You can run it again: it keeps existing \
 settings, and adds only what is missing. After a restore it starts the controller, and prints the login command.")]
     Setup(setup::Setup),
+    /// Run a stand-alone relay instead of a controller. It forwards encrypted packets over UDP, and
+    /// stores nothing
+    #[command(override_help = "See `cvlan-api relay --help`.\n")]
+    Relay,
     /// Run the systemd service as the user cvlan-api instead of root. The package and `setup` do this
     ServiceUser {
         /// Do not check that the user cvlan-api can access the files referenced in /etc/cvlan/api.env
@@ -225,8 +230,6 @@ enum AdminSub {
 
 fn main() -> ExitCode {
     version::set(VERSION);
-    let matches = Cli::command().mut_args(ignore_empty_env).get_matches();
-    let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     // The log holds hashes and sealed secrets, so files that this process creates are private to
     // its user.
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o077));
@@ -242,12 +245,20 @@ fn main() -> ExitCode {
         .with(recent.with_filter(LevelFilter::WARN))
         .with(log_filter::parse(std::env::var("RUST_LOG").ok().as_deref()))
         .init();
+    if std::env::args_os().nth(1).is_some_and(|first| first == "relay") {
+        return standalone_relay::main();
+    }
+    let matches = Cli::command().mut_args(ignore_empty_env).get_matches();
+    let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     let print_error = |error: anyhow::Error| eprintln!("cvlan-api: {}", with_causes(&*error));
     let host_result = match &cli.command {
         Some(Sub::Setup(setup)) => {
             let given = setup::settings::given(&Cli::command(), &matches);
             Some(given.and_then(|given| setup.run(given)))
         }
+        Some(Sub::Relay) => Some(Err(anyhow::anyhow!(
+            "a relay takes none of the controller's settings; see `cvlan-api relay --help`"
+        ))),
         Some(Sub::ServiceUser { force }) => Some(service_user::run(*force)),
         Some(Sub::RecoveryKey(command)) => Some(command.run().map(|()| ExitCode::SUCCESS)),
         Some(Sub::BackupHost) => Some(setup::host_bundle::save().map(|()| ExitCode::SUCCESS)),
@@ -342,7 +353,11 @@ fn run(cli: Cli, options: Options) -> anyhow::Result<ExitCode> {
         match cli.command {
             // Already handled in `main`, because they need none of the settings.
             Some(
-                Sub::Setup(_) | Sub::ServiceUser { .. } | Sub::RecoveryKey(_) | Sub::BackupHost,
+                Sub::Setup(_)
+                | Sub::Relay
+                | Sub::ServiceUser { .. }
+                | Sub::RecoveryKey(_)
+                | Sub::BackupHost,
             ) => Ok(ExitCode::SUCCESS),
             None => controller(options).await.map_err(with_hint),
             Some(Sub::Config { what: ConfigSub::Check }) => check_config(&options),

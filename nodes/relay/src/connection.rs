@@ -2,25 +2,26 @@
 
 use crate::framing::{ClientMessage, Framing, Liveness, RelayMessage};
 use crate::mailbox::Mailbox;
+use crate::rate_limit::Pacer;
 use crate::router::{ClientGuard, Identity, Relay, forward};
 use bytes::BytesMut;
 use cvlan_base::net::relay::MeshFrame;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 /// A client whose write blocks for this long is disconnected.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Rate limit per client: 100 Mbit/s.
-const BYTES_PER_SECOND: f64 = 12_500_000.0;
-/// Burst allowance for a client that has been idle.
-const BURST: Duration = Duration::from_millis(100);
 /// Read buffer sizes for an idle client and a busy one.
 const READ_QUIET: usize = 512;
 const READ_BUSY: usize = 16 << 10;
+/// A reader lets the receivers' writers run after this many bytes. They may share its thread, and
+/// a burst would otherwise overflow their mailboxes.
+const YIELD_BYTES: usize = 64 << 10;
 
 /// Relays for a client until it leaves, is replaced or loses its authorisation, or until `draining`
 /// is true. `buffer` has the bytes that the handshake read beyond its own frames.
@@ -67,9 +68,10 @@ async fn read(
     mut reader: impl AsyncRead + Unpin,
     mut buffer: BytesMut,
 ) -> io::Result<()> {
-    // The time at which the bytes sent so far would have finished at the allowed rate.
-    let mut paced_until = Instant::now();
+    let relay = &guard.relay;
+    let mut pacer = Pacer::new(relay.limit, Instant::now().into_std());
     let mut read_size = READ_QUIET;
+    let mut since_yield = 0;
     loop {
         while let Some(message) = guard.mailbox.framing.decode(&mut buffer)? {
             match message {
@@ -95,11 +97,20 @@ async fn read(
         }
 
         read_size = if length >= READ_QUIET { READ_BUSY } else { READ_QUIET };
-        let now = Instant::now();
-        paced_until =
-            paced_until.max(now) + Duration::from_secs_f64(length as f64 / BYTES_PER_SECOND);
-        if paced_until > now + BURST {
-            sleep_until(paced_until - BURST).await;
+        since_yield += length;
+        if since_yield >= YIELD_BYTES {
+            since_yield = 0;
+            tokio::task::yield_now().await;
+        }
+
+        let now = Instant::now().into_std();
+        pacer.charge(length, now);
+        if let Some(delay) = pacer.delay(now) {
+            relay.counters.throttled.fetch_add(1, Relaxed);
+            if pacer.take_report(now) {
+                relay.record_throttling(guard.mailbox.node);
+            }
+            sleep(delay).await;
         }
     }
 }

@@ -33,6 +33,8 @@ pub enum RelayMessage<'a> {
     PeerPresent(Key),
     Pong([u8; 8]),
     KeepAlive,
+    /// The UDP relays have changed, or their tickets are due for renewal.
+    UdpRelays,
     /// Always the last message: this controller stops.
     ShuttingDown,
 }

@@ -10,6 +10,8 @@
 //! key. It then calls [`serve`] with that protocol's [`Framing`]. Apps speak [`derp`]; the agents'
 //! framing is in the controller. The relay knows the log only through [`Controller`].
 //!
+//! Two machines of 0.6 or later move on to a [`udp`] relay, if both reach it.
+//!
 //! Invariants:
 //! - A packet never leaves the CVLAN of its sender.
 //! - A slow client loses its own packets, and blocks no other client.
@@ -27,13 +29,15 @@ pub mod fuzz;
 mod links;
 mod mailbox;
 pub mod mesh;
+mod rate_limit;
 mod router;
-pub mod stun;
 #[cfg(test)]
 mod tests;
 mod topology;
+pub mod udp;
 
 pub use connection::serve;
 pub use framing::{ClientMessage, Framing, Liveness, RelayMessage};
+pub use rate_limit::RateLimit;
 pub use router::{Controller, Counters, Identity, Relay};
 pub use topology::{OwnMember, RelayLocation, RelayLocations, RelayStatus};

@@ -8,7 +8,9 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 /// Maximum bytes queued for one client; further packets are dropped.
-const QUEUE_MAX: usize = 64 << 10;
+const QUEUE_MAX: usize = 256 << 10;
+/// Further bytes for notices, such as a list of UDP relays.
+const NOTICES_MAX: usize = 16 << 10;
 
 /// Bytes waiting to be written.
 #[derive(Default)]
@@ -46,9 +48,8 @@ pub(crate) struct Mailbox {
 
 impl Mailbox {
     /// A mailbox that is full of packets still takes this.
-    pub fn push_keepalive(&self) {
-        self.queue
-            .push(QUEUE_MAX + BODY_MAX, |out| self.framing.encode(RelayMessage::KeepAlive, out));
+    pub fn push_notice(&self, message: RelayMessage) {
+        self.queue.push(QUEUE_MAX + NOTICES_MAX, |out| self.framing.encode(message, out));
     }
 
     /// Returns false if the mailbox is full.

@@ -13,6 +13,7 @@
 //! Each connection also carries probes, whose replies return on the opposite connection. From those,
 //! `topology.rs` selects a detour where the direct link is slower or silent.
 
+use crate::framing::RelayMessage;
 use crate::links::{ANNOUNCEMENTS_MAX, Links, RelayAddress, Source};
 use crate::mailbox::Queue;
 use crate::router::Relay;
@@ -106,7 +107,7 @@ pub async fn publish_status(relay: &Relay, decide: impl Fn() -> RelayStatus) {
         }
         let before = std::mem::replace(&mut known, (status, relay.linked_members()));
         if before != known && status != RelayStatus::Routing {
-            relay.notify_clients();
+            relay.notify_clients(RelayMessage::KeepAlive);
         }
     }
 }
@@ -202,5 +203,6 @@ fn handle_frame(relay: &Relay, from: Source, frame: MeshFrame) {
             relay.links.topology.write().record_reply(from.member, sent_us, relay.links.now_us());
         }
         MeshFrame::ConnectionLost(node) => relay.controller.record_connection_loss(node),
+        MeshFrame::Throttled(node) => relay.throttled.record(node),
     }
 }

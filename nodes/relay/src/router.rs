@@ -7,6 +7,7 @@
 use crate::framing::{Framing, RelayMessage};
 use crate::links::{Links, RelayAddress};
 use crate::mailbox::{Mailbox, Queue};
+use crate::rate_limit::{RateLimit, ThrottledNodes};
 use crate::topology::{OwnMember, RelayLocations, RelayStatus};
 use bytes::Bytes;
 use cvlan_base::id::{CvlanId, NodeId};
@@ -50,6 +51,8 @@ pub struct Counters {
     pub bytes: AtomicU64,
     /// Packets dropped because their receiver was too slow.
     pub dropped: AtomicU64,
+    /// Reads that were delayed by the rate limit.
+    pub throttled: AtomicU64,
 }
 
 /// The relay and its connected clients.
@@ -62,13 +65,15 @@ pub struct Relay {
     /// The senders of packets to each absent client. A client is in at most [`MISSED_MAX`] of these
     /// lists.
     missed: Mutex<Missed>,
-    counters: Arc<Counters>,
+    pub(crate) limit: RateLimit,
+    pub(crate) throttled: ThrottledNodes,
+    pub(crate) counters: Arc<Counters>,
     pub(crate) controller: Arc<dyn Controller>,
 }
 
 /// Registers a client while it is connected.
 pub(crate) struct ClientGuard {
-    relay: Arc<Relay>,
+    pub relay: Arc<Relay>,
     cvlan: CvlanId,
     key: Key,
     pub mailbox: Arc<Mailbox>,
@@ -159,12 +164,15 @@ impl Relay {
         own: OwnMember,
         controller: Arc<dyn Controller>,
         counters: Arc<Counters>,
+        limit: RateLimit,
     ) -> Arc<Self> {
         Arc::new(Self {
             clients: RwLock::default(),
             send_only: Mutex::default(),
             links: Links::new(own),
             missed: Mutex::default(),
+            limit,
+            throttled: ThrottledNodes::default(),
             counters,
             controller,
         })
@@ -204,11 +212,23 @@ impl Relay {
         members
     }
 
-    /// Sends every client a keepalive, even if its mailbox is full.
-    pub(crate) fn notify_clients(&self) {
-        for mailbox in self.clients.read().values() {
-            mailbox.push_keepalive();
+    /// Sends every client a notice, even if its mailbox is full.
+    pub fn notify_clients(&self, notice: RelayMessage) {
+        let mailboxes: Vec<_> = self.clients.read().values().cloned().collect();
+        for mailbox in mailboxes {
+            mailbox.push_notice(notice);
         }
+    }
+
+    /// Returns true if the node has run into the rate limit of a controller's TCP relay in the last minute.
+    pub fn is_throttled(&self, node: NodeId) -> bool {
+        self.throttled.contains(node)
+    }
+
+    /// Records that a client is being slowed down.
+    pub(crate) fn record_throttling(&self, node: NodeId) {
+        self.throttled.record(node);
+        self.links.broadcast(&MeshFrame::Throttled(node));
     }
 
     /// Sets the cluster members from which this relay expects probes, and forgets removed ones.
@@ -245,8 +265,9 @@ impl Relay {
         } else {
             guard.start_receiving();
         }
+        guard.mailbox.push_notice(RelayMessage::UdpRelays);
         if self.status() == RelayStatus::Stalled {
-            guard.mailbox.push_keepalive();
+            guard.mailbox.push_notice(RelayMessage::KeepAlive);
         }
         guard
     }

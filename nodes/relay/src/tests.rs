@@ -5,7 +5,7 @@ mod any_graph;
 use crate::derp::{Derp, frame};
 use crate::mesh::{run_incoming, run_outgoing};
 use crate::{
-    ClientMessage, Controller, Counters, Framing, Identity, Liveness, OwnMember, Relay,
+    ClientMessage, Controller, Counters, Framing, Identity, Liveness, OwnMember, RateLimit, Relay,
     RelayMessage, serve,
 };
 use bytes::{Bytes, BytesMut};
@@ -28,6 +28,7 @@ use uuid::Uuid;
 const BUFFER_BYTES: usize = 128 << 10;
 /// The only node of a second CVLAN.
 const STRANGER: u8 = 4;
+const LIMIT: RateLimit = RateLimit::CONTROLLER_DEFAULT;
 
 fn key(node: u8) -> Key {
     SecretKey::from([node; 32]).public_key().to_bytes()
@@ -65,8 +66,8 @@ impl Cluster {
         let nodes = Arc::new(Nodes(Mutex::new((1..=STRANGER).map(identity).collect())));
         let counters: [Arc<Counters>; 3] = Default::default();
         let own = |id: u64| OwnMember { id, process: id, location: format!("l{id}") };
-        let relays =
-            [0, 1, 2].map(|id| Relay::new(own(id), nodes.clone(), counters[id as usize].clone()));
+        let relays = [0, 1, 2]
+            .map(|id| Relay::new(own(id), nodes.clone(), counters[id as usize].clone(), LIMIT));
 
         let mut mesh = JoinSet::new();
         for (from, to) in [(0_usize, 1_usize), (0, 2), (1, 0), (1, 2), (2, 0), (2, 1)] {

@@ -1,7 +1,23 @@
 //! The source, destination and kind of a datagram. No I/O.
 
 use crate::PublicKey;
+use cvlan_base::net::udp_relay::Channel;
 use std::net::SocketAddr;
+
+/// A pair's channel at a UDP relay.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct RelayChannel {
+    pub at: SocketAddr,
+    pub channel: Channel,
+}
+
+impl RelayChannel {
+    /// Directs a path message or a cookie reply to the other end.
+    pub fn address(self, mut message: Vec<u8>) -> OutgoingMessage {
+        self.channel.insert_into(&mut message);
+        (MessageTarget::Address(self.at), message)
+    }
+}
 
 /// Where a datagram came from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -9,6 +25,17 @@ pub(crate) enum DatagramSource {
     Address(SocketAddr),
     /// The relay attributes it to this peer.
     Relay(PublicKey),
+    /// It had this channel in its header.
+    Channel(RelayChannel),
+}
+
+impl DatagramSource {
+    pub fn channel(self) -> Option<Channel> {
+        match self {
+            Self::Channel(source) => Some(source.channel),
+            Self::Address(_) | Self::Relay(_) => None,
+        }
+    }
 }
 
 /// What kind of WireGuard packet a datagram carries.
@@ -47,6 +74,9 @@ pub(crate) enum SendVia {
     Direct(SocketAddr),
     Relay,
     Both(SocketAddr),
+    UdpRelay(RelayChannel),
+    /// Through a UDP relay, and also through the TCP relay.
+    BothRelays(RelayChannel),
     Nowhere,
 }
 

@@ -8,6 +8,8 @@ use std::time::{Duration, Instant};
 pub(crate) const PROBE_DELAY: Duration = Duration::from_millis(500);
 /// Minimum time from a pong to the next probe, on a path with one-way traffic.
 const ONE_WAY_PROBE_INTERVAL: Duration = Duration::from_secs(3);
+/// The same through a UDP relay, whose failure may pause a connection for two seconds at most.
+const RELAYED_PROBE_INTERVAL: Duration = Duration::from_millis(800);
 /// NAT mappings may have expired after this long without receiving anything.
 const STALE_AFTER: Duration = Duration::from_secs(10);
 /// NAT mappings expire on an idle path. A ping at this interval keeps it open: if the relay also
@@ -38,7 +40,7 @@ pub(crate) fn within(now: Instant, at: Instant, limit: Duration) -> bool {
 
 /// A path's recent round-trip time without load. Its own traffic fills its queues, and would fill those of another path too.
 #[derive(Clone, Debug)]
-struct LowestRoundTrip {
+pub(crate) struct LowestRoundTrip {
     previous: Duration,
     current: Duration,
     /// When the current window began.
@@ -46,7 +48,11 @@ struct LowestRoundTrip {
 }
 
 impl LowestRoundTrip {
-    fn record(&mut self, round_trip: Duration, now: Instant) {
+    pub fn new(round_trip: Duration, now: Instant) -> Self {
+        Self { previous: round_trip, current: round_trip, since: now }
+    }
+
+    pub fn record(&mut self, round_trip: Duration, now: Instant) {
         if within(now, self.since, ROUND_TRIP_WINDOW) {
             self.current = self.current.min(round_trip);
         } else {
@@ -54,7 +60,7 @@ impl LowestRoundTrip {
         }
     }
 
-    fn get(&self) -> Duration {
+    pub fn get(&self) -> Duration {
         self.previous.min(self.current)
     }
 }
@@ -76,6 +82,7 @@ pub(crate) struct DirectPath {
     missed_pongs: u32,
     /// When the last probe was answered.
     last_pong: Option<Instant>,
+    one_way_probe_interval: Duration,
     /// When the first packet was sent, and whether any is known to have arrived.
     first_sent: Option<Instant>,
     verified: bool,
@@ -98,11 +105,7 @@ impl DirectPath {
         Self {
             endpoint,
             round_trip,
-            lowest_round_trip: LowestRoundTrip {
-                previous: round_trip,
-                current: round_trip,
-                since: now,
-            },
+            lowest_round_trip: LowestRoundTrip::new(round_trip, now),
             faster_pongs: BTreeMap::new(),
             last_received: now,
             suspect: false,
@@ -110,10 +113,16 @@ impl DirectPath {
             probe_sent: None,
             missed_pongs: 0,
             last_pong: None,
+            one_way_probe_interval: ONE_WAY_PROBE_INTERVAL,
             first_sent: None,
             verified: false,
             sent_packets: 0,
         }
+    }
+
+    /// The liveness of a channel at the UDP relay with this address.
+    pub fn through_relay(relay: SocketAddr, round_trip: Duration, now: Instant) -> Self {
+        Self { one_way_probe_interval: RELAYED_PROBE_INTERVAL, ..Self::new(relay, round_trip, now) }
     }
 
     /// Returns true if packets should also go through the relay.
@@ -150,8 +159,10 @@ impl DirectPath {
         self.sent_packets = self.sent_packets.saturating_add(1);
         if self.probe_due.is_none() && self.probe_sent.is_none() {
             let is_suspect = self.suspect || !within(now, self.last_received, STALE_AFTER);
-            let next_probe =
-                self.last_pong.map(|at| at + ONE_WAY_PROBE_INTERVAL).max(Some(now + PROBE_DELAY));
+            let next_probe = self
+                .last_pong
+                .map(|at| at + self.one_way_probe_interval)
+                .max(Some(now + PROBE_DELAY));
             self.probe_due = if is_suspect { Some(now) } else { next_probe };
         }
     }

@@ -77,6 +77,7 @@ mod prefix_table;
 mod public_address;
 mod reachability;
 mod source_address;
+mod udp_relays;
 mod wireguard;
 
 use cvlan_system::routing::{AddressRefused, RouteTarget};
@@ -108,6 +109,7 @@ pub use plane::{
 };
 pub use prefix_table::{PrefixAction, PrefixTable};
 pub use source_address::HubEndpoints;
+pub use udp_relays::{ProbeResult, UdpRelay, UdpRelayStatus};
 pub use wireguard::WireGuard;
 
 /// Default MTU of the TUN device: 1500 minus 80 bytes of IPv6, UDP and WireGuard overhead.
@@ -404,6 +406,19 @@ pub trait Tunnel: Send {
 
     /// Time since a discovered direct path to the peer last delivered a packet.
     fn direct_path_silence(&self, _key: &PublicKey) -> Option<Duration> {
+        None
+    }
+
+    /// Allows relaying over UDP, which is the default, or insists on TCP.
+    fn allow_udp_relays(&mut self, _is_allowed: bool) {}
+
+    /// The UDP relays that this machine may use.
+    fn udp_relays(&self) -> Vec<UdpRelayStatus> {
+        Vec::new()
+    }
+
+    /// The name of the UDP relay that carries the packets to this peer.
+    fn udp_relay_of(&self, _key: &PublicKey) -> Option<String> {
         None
     }
 

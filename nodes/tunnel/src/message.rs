@@ -7,6 +7,7 @@
 //! Pong, over UDP          id u64 ‖ packets u32 ‖ 1 if the sender supports MTU probes
 //! Invite, over the relay  id u64 ‖ relay_ms u16 ‖ count u8 ‖ count × (IPv6 address ‖ port u16)
 //! InviteReply             the same
+//! RelayInvite             empty; since 0.6
 //! ```
 //! One key per direction is derived from both machines' WireGuard keys (RFC 7748, RFC 5869), so a
 //! reply authenticates the peer. WireGuard packets start with 1 to 4 and three zeros, so the first
@@ -17,6 +18,7 @@ use crate::{MTU, PublicKey};
 use chacha20poly1305::aead::{Aead, KeyInit};
 use chacha20poly1305::{ChaCha20Poly1305, Nonce};
 use cvlan_base::net::relay::PATH_MESSAGE_MAGIC as MAGIC;
+use cvlan_base::net::udp_relay::{Token, derive_token};
 use sha2::{Digest, Sha256};
 use std::net::{IpAddr, SocketAddr};
 
@@ -26,7 +28,8 @@ const HEADER_BYTES: usize = MAGIC.len() + SENDER_BYTES + NONCE_BYTES;
 const TAG_BYTES: usize = 16;
 /// Maximum message size: that of a WireGuard datagram with a full-MTU packet. Released versions
 /// read 1,232 bytes.
-const MESSAGE_MAX: usize = MTU as usize + 32;
+const MESSAGE_MAX: usize = MTU as usize + WIREGUARD_OVERHEAD;
+const WIREGUARD_OVERHEAD: usize = 32;
 /// Maximum number of addresses in a [`HolePunch`].
 const PUBLIC_ADDRESSES_MAX: usize = 4;
 
@@ -54,6 +57,8 @@ pub(crate) enum Message {
     Invite(HolePunch),
     /// The reply to an invitation. Both sides start to ping when it arrives.
     InviteReply(HolePunch),
+    /// Asks a peer, through the TCP relay, to bind at the UDP relays.
+    RelayInvite,
 }
 
 /// The parameters of a hole punching attempt.
@@ -115,6 +120,8 @@ pub(crate) struct PeerKeys {
     own: Sender,
     seal: ChaCha20Poly1305,
     open: ChaCha20Poly1305,
+    /// The same on both sides.
+    token_secret: [u8; 32],
     /// False for a low-order public key: anyone can compute these keys.
     is_secret: bool,
 }
@@ -145,42 +152,60 @@ impl OwnKey {
 
     pub fn peer_keys(&self, peer: &PublicKey) -> PeerKeys {
         let shared = self.shared_secret(peer);
-        let derive = |sender: &PublicKey, receiver: &PublicKey| {
-            let (mut key, info) = ([0; 32], [&b"cvlan-path-v1"[..], sender, receiver].concat());
+        let expand = |info: &[&[u8]]| {
+            let mut key = [0; 32];
+            let hkdf = hkdf::Hkdf::<Sha256>::new(None, shared.as_bytes());
             // 32 bytes are always a valid HKDF-SHA256 output length.
-            let _ = hkdf::Hkdf::<Sha256>::new(None, shared.as_bytes()).expand(&info, &mut key);
-            ChaCha20Poly1305::new(&key.into())
+            let _ = hkdf.expand_multi_info(info, &mut key);
+            key
+        };
+        let derive = |sender: &PublicKey, receiver: &PublicKey| {
+            ChaCha20Poly1305::new(&expand(&[b"cvlan-path-v1", sender, receiver]).into())
         };
         PeerKeys {
             own: sender_of(&self.public),
             seal: derive(&self.public, peer),
             open: derive(peer, &self.public),
+            token_secret: expand(&[b"cvlan-udp-relay-v1"]),
             is_secret: shared.was_contributory(),
         }
     }
 }
 
 impl PeerKeys {
+    /// The token by which a UDP relay joins the pair's two bindings.
+    pub fn relay_token(&self, relay: u64) -> Option<Token> {
+        self.is_secret.then(|| derive_token(&self.token_secret, relay))
+    }
+
     /// Encrypts a message; `None` if the system's random source fails.
     pub fn seal(&self, message: &Message) -> Option<Vec<u8>> {
-        let mut nonce = [0; NONCE_BYTES];
-        getrandom::fill(&mut nonce).ok()?;
         let (kind, body) = match message {
             Message::Ping(id) => (1, id.to_be_bytes().to_vec()),
-            Message::MtuProbe(id) => {
-                let mut body = id.to_be_bytes().to_vec();
-                body.resize(MESSAGE_MAX - HEADER_BYTES - 1 - TAG_BYTES, 0);
-                (1, body)
-            }
+            Message::MtuProbe(id) => return self.seal_mtu_probe(*id, MTU),
             Message::Pong { id, packets, supports_mtu_probe } => {
                 let supports_mtu_probe = [u8::from(*supports_mtu_probe)];
                 (2, [&id.to_be_bytes()[..], &packets.to_be_bytes(), &supports_mtu_probe].concat())
             }
             Message::Invite(hole_punch) => (3, hole_punch.encode()),
             Message::InviteReply(hole_punch) => (4, hole_punch.encode()),
+            Message::RelayInvite => (5, Vec::new()),
         };
+        self.encrypt(kind, &body)
+    }
+
+    /// A ping with the size of a WireGuard datagram whose packet fills this MTU.
+    pub fn seal_mtu_probe(&self, id: u64, mtu: u16) -> Option<Vec<u8>> {
+        let mut body = id.to_be_bytes().to_vec();
+        body.resize(usize::from(mtu) + WIREGUARD_OVERHEAD - HEADER_BYTES - 1 - TAG_BYTES, 0);
+        self.encrypt(1, &body)
+    }
+
+    fn encrypt(&self, kind: u8, body: &[u8]) -> Option<Vec<u8>> {
+        let mut nonce = [0; NONCE_BYTES];
+        getrandom::fill(&mut nonce).ok()?;
         let mut packet = [&MAGIC[..], &self.own, &nonce].concat();
-        let body = [&[kind][..], &body].concat();
+        let body = [&[kind][..], body].concat();
         let sealed = self.seal.encrypt(Nonce::from_slice(&nonce), &body[..]).ok()?;
         packet.extend_from_slice(&sealed);
         Some(packet)
@@ -214,6 +239,7 @@ impl Message {
             }
             3 => HolePunch::decode(body).map(Message::Invite),
             4 => HolePunch::decode(body).map(Message::InviteReply),
+            5 => Some(Message::RelayInvite),
             _ => None,
         }
     }
@@ -250,6 +276,7 @@ mod tests {
             Message::Pong { id: u64::MAX, packets: 3, supports_mtu_probe: true },
             Message::Invite(hole_punch(&["192.0.2.1:1", "[2001:db8::1]:65535"])),
             Message::InviteReply(hole_punch(&[])),
+            Message::RelayInvite,
         ] {
             let packet = a.peer_keys(&b.public).seal(&message).unwrap();
             assert_eq!(sender(&packet), Some(sender_of(&a.public)));

@@ -4,11 +4,13 @@
 //! A path change does not affect a session.
 
 use crate::PublicKey;
-use crate::datagram::{DatagramKind, OutgoingMessage, SendVia};
+use crate::datagram::{DatagramKind, OutgoingMessage, RelayChannel, SendVia};
 use crate::disco::{DiscoKey, disco_sender};
-use crate::message::{OwnKey, Sender, sender, sender_of};
-use crate::peer_path::{PeerPath, StepContext};
+use crate::message::{Message, OwnKey, Sender, sender, sender_of};
+use crate::peer_path::{PeerPath, Received, StepContext};
 use crate::public_address::PublicAddress;
+use crate::udp_relays::{UdpRelay, UdpRelayStatus, UdpRelays};
+use cvlan_base::net::udp_relay::Control;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -47,9 +49,30 @@ impl Schedule {
     }
 }
 
+/// What the paths to all peers share.
+#[derive(Default)]
+struct Shared {
+    public_address: PublicAddress,
+    udp_relays: UdpRelays,
+    next_id: u64,
+    /// A direct path was lost, and the caller has not taken this flag yet.
+    has_lost_path: bool,
+}
+
+impl Shared {
+    fn context<'a>(
+        &'a mut self,
+        out: &'a mut Vec<OutgoingMessage>,
+        now: Instant,
+    ) -> StepContext<'a> {
+        let Self { public_address, udp_relays, next_id, has_lost_path } = self;
+        StepContext { public_address, udp_relays, next_id, out, has_lost_path, now }
+    }
+}
+
 pub(crate) struct PeerPaths {
     own: OwnKey,
-    public_address: PublicAddress,
+    shared: Shared,
     /// `Ok` while connected to a relay; otherwise the time at which the connection was lost.
     relay: Result<(), Option<Instant>>,
     peers: BTreeMap<PublicKey, PeerPath>,
@@ -58,9 +81,6 @@ pub(crate) struct PeerPaths {
     apps: BTreeMap<DiscoKey, PublicKey>,
     sources: BTreeMap<SocketAddr, PeerAddress>,
     schedule: Schedule,
-    next_id: u64,
-    /// A direct path was lost, and the caller has not taken this flag yet.
-    has_lost_path: bool,
     /// See [`Self::take_lost_apps`].
     lost_apps: BTreeSet<PublicKey>,
 }
@@ -69,15 +89,13 @@ impl PeerPaths {
     pub fn new(private_key: [u8; 32]) -> Self {
         Self {
             own: OwnKey::new(private_key),
-            public_address: PublicAddress::default(),
+            shared: Shared::default(),
             relay: Err(None),
             peers: BTreeMap::new(),
             senders: BTreeMap::new(),
             apps: BTreeMap::new(),
             sources: BTreeMap::new(),
             schedule: Schedule::default(),
-            next_id: 0,
-            has_lost_path: false,
             lost_apps: BTreeSet::new(),
         }
     }
@@ -120,12 +138,46 @@ impl PeerPaths {
 
     /// Sets the STUN servers, at most one per address family.
     pub fn servers_set(&mut self, servers: &[SocketAddr]) {
-        self.public_address.set_servers(servers);
+        self.shared.public_address.set_servers(servers);
+    }
+
+    /// Replaces the UDP relays and their tickets.
+    pub fn set_udp_relays(&mut self, relays: Vec<UdpRelay>, now: Instant) {
+        if self.shared.udp_relays.set(relays, now) {
+            self.udp_relays_changed(now);
+        }
+    }
+
+    /// A machine that allows no UDP relay never binds, so its peers send over TCP too.
+    pub fn allow_udp_relays(&mut self, is_allowed: bool, now: Instant) {
+        if std::mem::replace(&mut self.shared.udp_relays.is_disabled, !is_allowed) == is_allowed {
+            self.udp_relays_changed(now);
+        }
+    }
+
+    fn udp_relays_changed(&mut self, now: Instant) {
+        self.for_each_path(|path| path.udp_relays_changed(now));
+        self.schedule.early = true;
+    }
+
+    pub fn udp_relay_statuses(&self, now: Instant) -> Vec<UdpRelayStatus> {
+        self.shared.udp_relays.statuses(now)
+    }
+
+    /// The UDP relay that carries the packets to this peer.
+    pub fn udp_relay_of(&self, key: &PublicKey) -> Option<&UdpRelay> {
+        self.shared.udp_relays.find(self.peers.get(key)?.udp_relay()?)
+    }
+
+    pub fn is_udp_relay(&self, at: SocketAddr) -> bool {
+        self.shared.udp_relays.has_address(at)
     }
 
     /// Handles a change of this machine's networks.
     pub fn host_network_changed(&mut self, now: Instant) {
-        self.public_address.invalidate();
+        self.shared.public_address.invalidate();
+        self.shared.udp_relays.restart_probes(now);
+        self.schedule.early = true;
         self.for_each_path(|path| path.host_network_changed(now));
     }
 
@@ -187,7 +239,7 @@ impl PeerPaths {
 
     /// Returns true once after a direct path was lost, which may mean that UDP is now blocked.
     pub fn take_lost_path(&mut self) -> bool {
-        std::mem::take(&mut self.has_lost_path)
+        std::mem::take(&mut self.shared.has_lost_path)
     }
 
     /// Returns the apps whose direct path was lost while in use. Each needs a handshake, because it
@@ -238,6 +290,25 @@ impl PeerPaths {
         })
     }
 
+    /// Records packets that a peer sent through a UDP relay. Returns false if the channel is not that pair's.
+    pub fn record_channel_packets(
+        &mut self,
+        key: &PublicKey,
+        received: Received,
+        now: Instant,
+    ) -> bool {
+        let Some(path) = self.peers.get_mut(key) else { return false };
+        let is_known = path.record_channel_packets(received, now);
+        self.schedule.add(key, path);
+        is_known
+    }
+
+    pub fn count_channel_duplicate(&mut self, key: &PublicKey, channel: RelayChannel) {
+        if let Some(path) = self.peers.get_mut(key) {
+            path.count_channel_duplicate(channel);
+        }
+    }
+
     /// Records a relayed packet from this peer. Returns false if the peer is unknown.
     pub fn record_relayed_packet(
         &mut self,
@@ -251,8 +322,8 @@ impl PeerPaths {
         true
     }
 
-    /// Handles a path message or STUN response received over UDP and returns the replies; `None` if
-    /// the packet is neither.
+    /// Handles a path message, or the response of a STUN server or a UDP relay, and returns the
+    /// replies; `None` for any other packet.
     pub fn receive_message(
         &mut self,
         packet: &[u8],
@@ -263,27 +334,64 @@ impl PeerPaths {
             return Some(self.receive_disco(packet, &sender, from, now).unwrap_or_default());
         }
 
-        let mut out = Vec::new();
+        if let Some(message) = Control::decode(packet) {
+            self.shared.udp_relays.receive_reply(&message, from, now);
+            let receive = |path: &mut PeerPath, context: &mut StepContext| {
+                path.receive_control(&message, from, context);
+            };
+            let key = self.senders.get(&message.reference).copied();
+            return Some(key.map(|key| self.update(&key, now, receive)).unwrap_or_default());
+        }
+
+        let out = Vec::new();
         let Some(sender) = sender(packet) else {
-            if !self.public_address.receive_response(packet, now) {
+            if !self.shared.public_address.receive_response(packet, now) {
                 return None;
             }
             self.for_each_path(|path| path.retry_pending(now));
             return Some(out);
         };
-        let Some(key) = self.senders.get(&sender).copied() else { return Some(out) };
-        let Some(path) = self.peers.get_mut(&key) else { return Some(out) };
-        let Some(message) = path.keys(&self.own, &key).open(packet) else { return Some(out) };
+        let Some((key, message)) = self.open(&sender, packet) else { return Some(out) };
         let packets = self.source_add(&key, from, now);
-        let (public_address, next_id) = (&mut self.public_address, &mut self.next_id);
-        let has_lost_path = &mut self.has_lost_path;
-        let mut context =
-            StepContext { public_address, next_id, out: &mut out, has_lost_path, now };
-        if let Some(path) = self.peers.get_mut(&key) {
-            path.receive_message(message, from, packets, &mut context);
-            self.schedule.add(&key, path);
+        Some(self.update(&key, now, |path, context| {
+            path.receive_message(message, from, packets, context);
+        }))
+    }
+
+    /// Handles a path message received through a UDP relay and returns the replies; `None` for any other packet.
+    pub fn receive_channel_message(
+        &mut self,
+        packet: &[u8],
+        channel: RelayChannel,
+        now: Instant,
+    ) -> Option<Vec<OutgoingMessage>> {
+        let Some((key, message)) = self.open(&sender(packet)?, packet) else {
+            return Some(Vec::new());
+        };
+        Some(self.update(&key, now, |path, context| {
+            path.receive_channel_message(message, channel, context);
+        }))
+    }
+
+    /// Returns a path message with its peer, if it is authentic.
+    fn open(&mut self, sender: &Sender, packet: &[u8]) -> Option<(PublicKey, Message)> {
+        let key = *self.senders.get(sender)?;
+        Some((key, self.peers.get_mut(&key)?.keys(&self.own, &key).open(packet)?))
+    }
+
+    /// Changes one path, and returns the messages that this causes.
+    fn update(
+        &mut self,
+        key: &PublicKey,
+        now: Instant,
+        change: impl FnOnce(&mut PeerPath, &mut StepContext),
+    ) -> Vec<OutgoingMessage> {
+        let mut out = Vec::new();
+        if let Some(path) = self.peers.get_mut(key) {
+            change(path, &mut self.shared.context(&mut out, now));
+            self.schedule.add(key, path);
         }
-        Some(out)
+        out
     }
 
     /// Handles a disco message received over UDP and returns the replies; `None` if it is not authentic.
@@ -297,19 +405,7 @@ impl PeerPaths {
         let key = *self.apps.get(sender)?;
         let message = self.peers.get(&key)?.open_disco(packet)?;
         self.source_add(&key, from, now);
-
-        let mut out = Vec::new();
-        let mut context = StepContext {
-            public_address: &mut self.public_address,
-            next_id: &mut self.next_id,
-            out: &mut out,
-            has_lost_path: &mut self.has_lost_path,
-            now,
-        };
-        let path = self.peers.get_mut(&key)?;
-        path.receive_disco(message, from, &mut context);
-        self.schedule.add(&key, path);
-        Some(out)
+        Some(self.update(&key, now, |path, context| path.receive_disco(message, from, context)))
     }
 
     /// Handles a disco message received through the relay, and returns the reply to send there.
@@ -374,12 +470,10 @@ impl PeerPaths {
 
     /// Returns the messages that are due, and the next deadline.
     pub fn poll(&mut self, now: Instant) -> (Vec<OutgoingMessage>, Option<Instant>) {
-        let (mut out, mut next) = (Vec::new(), None::<Instant>);
+        let mut out = Vec::new();
+        let mut next = self.shared.udp_relays.step(&mut out, now);
         let (peers, own) = (&mut self.peers, &self.own);
-        let (public_address, next_id) = (&mut self.public_address, &mut self.next_id);
-        let has_lost_path = &mut self.has_lost_path;
-        let mut context =
-            StepContext { public_address, next_id, out: &mut out, has_lost_path, now };
+        let mut context = self.shared.context(&mut out, now);
         self.schedule.active.retain(|key| {
             let Some(path) = peers.get_mut(key) else { return false };
             path.keys(own, key);

@@ -8,13 +8,14 @@
 //! ```
 
 use crate::clock::clock;
-use crate::datagram::{DatagramKind, Destination, OutgoingMessage, SendVia};
+use crate::datagram::{DatagramKind, DatagramSource, Destination, OutgoingMessage, SendVia};
 use crate::disco::disco_sender;
+use crate::peer_path::Received;
 use crate::peer_paths::PeerPaths;
 use crate::plain_peer::{EndpointSearches, PeerMove, PeerSample};
 use crate::plane::Plane;
 use crate::source_address::SourceAddresses;
-use crate::{DropReason, PublicKey};
+use crate::{DropReason, ProbeResult, PublicKey, UdpRelay};
 use bytes::Bytes;
 use ipnet::IpNet;
 use parking_lot::{Mutex, MutexGuard, RwLock};
@@ -66,6 +67,17 @@ impl RelayInbox {
     /// Sets the STUN servers, at most one per address family.
     pub fn servers_set(&self, servers: &[SocketAddr]) {
         self.0.paths().servers_set(servers);
+    }
+
+    /// Replaces the UDP relays and their tickets.
+    pub fn set_udp_relays(&self, relays: Vec<UdpRelay>) {
+        self.0.change_paths(|paths, now| paths.set_udp_relays(relays, now));
+    }
+
+    /// Returns true if a stand-alone relay has not answered its last probe.
+    pub fn has_silent_udp_relay(&self) -> bool {
+        let statuses = self.0.paths().udp_relay_statuses(clock());
+        statuses.iter().any(|status| status.probe == Some(ProbeResult::Silent))
     }
 
     /// Delivers a relayed packet from this peer.
@@ -133,12 +145,30 @@ impl PeerTransport {
     pub fn receive_message(
         &self,
         message: &[u8],
-        from: SocketAddr,
+        from: DatagramSource,
     ) -> Option<Vec<OutgoingMessage>> {
+        self.change_paths(|paths, now| match from {
+            DatagramSource::Address(at) => paths.receive_message(message, at, now),
+            DatagramSource::Channel(channel) if paths.is_udp_relay(channel.at) => {
+                paths.receive_channel_message(message, channel, now)
+            }
+            // Handshakes are limited for each channel, so no other sender may claim one.
+            DatagramSource::Channel(_) => Some(Vec::new()),
+            DatagramSource::Relay(_) => None,
+        })
+    }
+
+    /// Records datagrams that a peer sent through a UDP relay. Returns false if the channel is not that pair's.
+    pub fn record_channel_packets(&self, key: &PublicKey, received: Received) -> bool {
+        self.change_paths(|paths, now| paths.record_channel_packets(key, received, now))
+    }
+
+    /// Runs a change that may move the next deadline.
+    pub fn change_paths<T>(&self, change: impl FnOnce(&mut PeerPaths, Instant) -> T) -> T {
         let mut paths = self.paths();
-        let replies = paths.receive_message(message, from, clock());
+        let result = change(&mut paths, clock());
         self.wake_plane(paths);
-        replies
+        result
     }
 
     /// Records datagrams from a peer at this address. Returns false if WireGuard must roam to the

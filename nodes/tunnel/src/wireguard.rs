@@ -14,7 +14,7 @@ use crate::{
     Config, Conflict, Device, DropReason, Filter, FilterReport, HostNetwork, KEEPALIVE_S, Offloads,
     Patch, Peer, PeerStats, PrefixAction, PrefixTable, PublicKey, Tunnel, TunnelError,
 };
-use crate::{Consent, ExitDns, IdentHook, LockDrop};
+use crate::{Consent, ExitDns, IdentHook, LockDrop, UdpRelayStatus};
 use cvlan_system::routing::{
     DeviceRouting, MARK, RouteTarget, Routing, RoutingPlan, release_rules,
 };
@@ -321,6 +321,18 @@ impl Tunnel for WireGuard {
     fn direct_path_silence(&self, key: &PublicKey) -> Option<Duration> {
         let received = self.transport.paths().direct_received_at(key)?;
         Some(clock().saturating_duration_since(received))
+    }
+
+    fn allow_udp_relays(&mut self, is_allowed: bool) {
+        self.transport.change_paths(|paths, now| paths.allow_udp_relays(is_allowed, now));
+    }
+
+    fn udp_relays(&self) -> Vec<UdpRelayStatus> {
+        self.transport.paths().udp_relay_statuses(clock())
+    }
+
+    fn udp_relay_of(&self, key: &PublicKey) -> Option<String> {
+        self.transport.paths().udp_relay_of(key).map(|relay| relay.offer.name.clone())
     }
 
     fn blocked_routes(&self) -> BTreeMap<IpNet, RouteTarget> {

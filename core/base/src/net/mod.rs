@@ -1,4 +1,4 @@
-//! IP addressing, and the wire formats of STUN and the relay.
+//! IP addressing, and the wire formats of STUN and the relays.
 
 pub mod address;
 pub mod disco;
@@ -7,3 +7,4 @@ pub mod relay;
 pub mod scope;
 pub mod stun;
 pub mod translation;
+pub mod udp_relay;

@@ -12,9 +12,10 @@
 //! relays.
 //!
 //! A client proves possession of the WireGuard key that the log records for its node. The relay is
-//! a controller and has the log, so there are no tickets to issue or renew. A deleted node is
-//! locked out from that event on.
+//! a controller and has the log, so a deleted node is locked out from that event on. This connection
+//! also delivers the tickets for [UDP relays](super::udp_relay).
 
+use super::udp_relay::RelayOffer;
 use crate::id::{CvlanId, NodeId};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use hmac::{Hmac, Mac};
@@ -26,6 +27,8 @@ pub const PATH: &str = "/client/relay";
 pub const PROTOCOL: &str = "cvlan-relay/1";
 /// The query of an agent that speaks disco. Other agents receive no disco messages from apps.
 pub const DISCO_QUERY: &str = "disco";
+/// The query of an agent that can use UDP relays.
+pub const UDP_QUERY: &str = "udp";
 /// A relay's response to `OPTIONS` has this header, unless machines have to check its links themselves.
 pub const STATUS_HEADER: &str = "cvlan-relay-status";
 /// The relay has a path to every other relay with this status.
@@ -86,6 +89,10 @@ pub enum Frame {
     KeepAlive,
     /// The relay is shutting down. Reconnect, to it or another relay, after this many milliseconds.
     ShuttingDown(u32),
+    /// An entry of the list of UDP relays. Since 0.6, like the following kind.
+    UdpRelay(RelayOffer),
+    /// That list is complete, and replaces the previous one.
+    UdpRelaysEnd,
 }
 
 /// A malformed frame. The connection must be closed.
@@ -111,13 +118,15 @@ impl Frame {
             Frame::ShuttingDown(after_ms) => {
                 put_frame(out, BODY_MAX, 8, &[&after_ms.to_be_bytes()])
             }
+            Frame::UdpRelay(offer) => put_frame(out, BODY_MAX, 9, &[&offer.encode()]),
+            Frame::UdpRelaysEnd => put_frame(out, BODY_MAX, 10, &[]),
         }
     }
 
     /// Consumes the next complete frame from `buffer`. Kinds from a newer version are skipped.
     pub fn decode(buffer: &mut BytesMut) -> Result<Option<Self>, Malformed> {
         while let Some((malformed, body)) = next_body(buffer, BODY_MAX)? {
-            if (1..=8).contains(&malformed.kind) {
+            if (1..=10).contains(&malformed.kind) {
                 return Self::of(malformed.kind, body).map(Some).ok_or(malformed);
             }
         }
@@ -137,6 +146,8 @@ impl Frame {
             6 => Frame::PeerGone(read_array(&mut body)?),
             7 => Frame::KeepAlive,
             8 => Frame::ShuttingDown(u32::from_be_bytes(read_array(&mut body)?)),
+            9 => return RelayOffer::decode(&body).map(Frame::UdpRelay),
+            10 => Frame::UdpRelaysEnd,
             _ => return None,
         };
         body.is_empty().then_some(frame)
@@ -180,6 +191,8 @@ pub enum MeshFrame {
     NeighbourPeerGone { member: u64, cvlan: CvlanId, key: Key },
     /// Repeats while the sender's controller has lost its cluster.
     Stalled,
+    /// This node has run into the sender's rate limit.
+    Throttled(NodeId),
 }
 
 /// What a relay reports about itself to the others.
@@ -253,13 +266,14 @@ impl MeshFrame {
                 put_frame(out, MESH_BODY_MAX, 9, &[&member.to_be_bytes(), cvlan.0.as_bytes(), key]);
             }
             Self::Stalled => put_frame(out, MESH_BODY_MAX, 10, &[]),
+            Self::Throttled(node) => put_frame(out, MESH_BODY_MAX, 11, &[node.0.as_bytes()]),
         }
     }
 
     /// Consumes the next complete frame from `buffer`. Kinds from a newer version are skipped.
     pub fn decode(buffer: &mut BytesMut) -> Result<Option<Self>, Malformed> {
         while let Some((malformed, body)) = next_body(buffer, MESH_BODY_MAX)? {
-            if (1..=10).contains(&malformed.kind) {
+            if (1..=11).contains(&malformed.kind) {
                 return Self::of(malformed.kind, body).map(Some).ok_or(malformed);
             }
         }
@@ -302,6 +316,7 @@ impl MeshFrame {
                 key: read_array(body)?,
             },
             10 => Self::Stalled,
+            11 => Self::Throttled(NodeId(read_id(body)?)),
             _ => return None,
         };
         body.is_empty().then_some(frame)
@@ -394,6 +409,7 @@ pub fn relays_of(cvlan: CvlanId, mut urls: Vec<String>) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::net::udp_relay::RelayKey;
     use uuid::Uuid;
 
     fn frames() -> Vec<Frame> {
@@ -408,6 +424,14 @@ mod tests {
             Frame::PeerGone([6; 32]),
             Frame::KeepAlive,
             Frame::ShuttingDown(500),
+            Frame::UdpRelay(RelayOffer {
+                id: 7,
+                name: "sgp".to_owned(),
+                is_standalone: true,
+                endpoints: vec!["relay.example.net:8444".to_owned(), "[2001:db8::1]:1".to_owned()],
+                ticket: Some(RelayKey([1; 32]).issue_ticket(NodeId(Uuid::nil()), 8)),
+            }),
+            Frame::UdpRelaysEnd,
         ]
     }
 
@@ -449,6 +473,7 @@ mod tests {
             MeshFrame::NeighbourPeerPresent { member: 9, cvlan, key: [2; 32], new: true },
             MeshFrame::NeighbourPeerGone { member: 9, cvlan, key: [2; 32] },
             MeshFrame::Stalled,
+            MeshFrame::Throttled(NodeId(Uuid::from_bytes([4; 16]))),
             MeshFrame::Detour {
                 cvlan,
                 from: [2; 32],

@@ -127,6 +127,9 @@ pub struct Status {
     /// The relays that responded to the data daemon's last measurement. Absent with a single relay.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub relay_round_trips: Vec<local::RelayRoundTrip>,
+    /// The UDP relays that this machine may use.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub udp_relays: Vec<local::UdpRelayState>,
     /// Address of the local SOCKS5 and HTTP proxy into the CVLAN; empty if the kernel routes the
     /// traffic.
     #[serde(default, skip_serializing_if = "String::is_empty")]
@@ -203,6 +206,12 @@ pub struct PeerStatus {
     /// Time since the path last changed, in milliseconds.
     #[serde(default)]
     pub path_for_ms: u64,
+    /// `udp` or `tcp`. Present if the path is relayed.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub relay_transport: String,
+    /// The pair's UDP relay, or this machine's TCP relay. Present if the path is relayed.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub relay: String,
     /// The default routes for which it is an exit node: 0.0.0.0/0, ::/0.
     #[serde(default)]
     pub internet: Vec<String>,
@@ -215,9 +224,20 @@ pub struct PeerStatus {
     /// The severity of `fault`: critical or major. Empty without a fault.
     #[serde(default)]
     pub fault_severity: String,
+    /// Those of `internet` that have a fault.
+    #[serde(skip)]
+    pub faulty_internet: Vec<String>,
 }
 
 impl PeerStatus {
+    /// Returns true if this exit node has a fault for IPv6, but still forwards IPv4.
+    fn has_only_ipv6_fault(&self) -> bool {
+        let has_ipv4 = |routes: &[String]| routes.iter().any(|it| it == "0.0.0.0/0");
+        has_ipv4(&self.internet)
+            && !self.faulty_internet.is_empty()
+            && !has_ipv4(&self.faulty_internet)
+    }
+
     /// Returns true if the relayed peer has been idle for so long that its session expired.
     fn is_idle(&self) -> bool {
         self.path == RELAYED && self.handshake_age_ms.is_none()
@@ -398,6 +418,9 @@ impl Status {
         for peer in self.peers.iter_mut().filter(|peer| peer.node_id == node_id) {
             let concerns_all = severity == Severity::Critical;
             if concerns_all || networks.iter().any(|network| peer.internet.contains(network)) {
+                let faulty =
+                    peer.internet.iter().filter(|it| concerns_all || networks.contains(it));
+                peer.faulty_internet.extend(faulty.cloned());
                 peer.fault = detail.to_owned();
                 severity.as_str().clone_into(&mut peer.fault_severity);
             }
@@ -426,6 +449,7 @@ impl Status {
         (self.dropped, self.rules, self.proxy) = (plane.dropped, plane.rules, plane.proxy);
         (self.drop_counters, self.connections) = (plane.drop_counters, plane.connections);
         self.relay_round_trips = plane.relay_round_trips;
+        self.udp_relays = plane.udp_relays;
         self.dns = plane.dns;
         self.down = plane.down;
         self.ignores_routes = plane.ignores_routes;
@@ -450,9 +474,14 @@ impl Status {
                 peer.handshake_age_ms = state.handshake_age_ms;
                 (peer.rx_bytes, peer.tx_bytes) = (state.rx_bytes, state.tx_bytes);
                 (peer.path, peer.path_for_ms) = (state.path, state.path_for_ms);
-                if is_cut_off && peer.path == RELAYED {
+                if peer.path == RELAYED && state.relay_transport == local::OVER_UDP {
+                    peer.relay = state.relay;
+                } else if peer.path == RELAYED && is_cut_off {
                     peer.path = AWAY.to_owned();
+                } else if peer.path == RELAYED {
+                    peer.relay.clone_from(&self.relay);
                 }
+                peer.relay_transport = state.relay_transport;
             }
         }
         self.warnings.extend(plane.warnings);
@@ -469,8 +498,16 @@ impl Status {
         peer.map_or(address, |peer| peer.name.as_str())
     }
 
-    /// Sets the reason for each unreachable peer.
+    /// Sets the reason for each unreachable peer, which then names no relay.
     fn add_unreachable_reasons(&mut self) {
+        self.explain_paths();
+        for peer in self.peers.iter_mut().filter(|peer| peer.path != RELAYED) {
+            peer.relay.clear();
+            peer.relay_transport.clear();
+        }
+    }
+
+    fn explain_paths(&mut self) {
         let relay = !self.relay.is_empty();
         let refused = BTreeSet::from_iter(self.lock.iter().flat_map(|it| &it.refused));
         for peer in &mut self.peers {
@@ -771,7 +808,7 @@ fn exit_warning(status: &Status) -> Option<Warning> {
         (_, Some(peer)) if peer.internet.is_empty() => {
             ("exit_gone", blocked("is no longer an exit node"))
         }
-        (_, Some(peer)) if !peer.fault.is_empty() => {
+        (_, Some(peer)) if !peer.fault.is_empty() && !peer.has_only_ipv6_fault() => {
             ("exit_faulty", blocked(&format!("reports: {}", peer.fault)))
         }
         (_, Some(peer)) if [AWAY, UNREACHED].contains(&&*peer.path) => {
@@ -783,6 +820,10 @@ fn exit_warning(status: &Status) -> Option<Warning> {
                  until it returns: {EXIT_REMEDY}"
             );
             (EXIT_OFFLINE, detail)
+        }
+        (_, Some(peer)) if !peer.fault.is_empty() => {
+            let detail = format!("exit node {exit} forwards only IPv4; it reports: {}", peer.fault);
+            ("exit_faulty", detail)
         }
         (_, Some(_)) => return None,
     };

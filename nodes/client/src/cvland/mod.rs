@@ -71,6 +71,7 @@ pub use run_mark::RunMark;
 pub use tailscale::Coexistence;
 pub use user_control::DOWN_DURATION_MAX;
 
+use crate::preferences::RelayTransport;
 use config::{Config, Patch, Peer, Routes};
 use dns::Dns;
 use exit_dns::ExitDnsState;
@@ -474,7 +475,9 @@ impl<T: Tunnel> Daemon<T> {
         self.update_relays();
     }
 
-    fn update_relays(&self) {
+    fn update_relays(&mut self) {
+        let allows_udp = self.preferences.values.relay_transport == RelayTransport::Auto;
+        self.tunnel.allow_udp_relays(allows_udp);
         let relays = self.relays.clone().filter(|_| !self.is_down());
         self.active_relays.send_if_modified(|known| {
             let changed = *known != relays;
@@ -490,7 +493,13 @@ impl<T: Tunnel> Daemon<T> {
         // IPv6 may have been turned on or off.
         self.admission = None;
         match cvlan_system::interfaces::host_addresses() {
-            Ok(addresses) => self.access.set_host_addresses(addresses),
+            Ok(addresses) if addresses == *self.access.host_addresses() => {}
+            Ok(addresses) => {
+                self.access.set_host_addresses(addresses);
+                // An exit node opens a new address only after its filter knows the address.
+                self.update_filter();
+                self.share_consent();
+            }
             Err(error) => tracing::warn!(
                 "cannot read the addresses of the interfaces: {error}; cvland keeps the last \
                  known addresses, and retries at the next network change"

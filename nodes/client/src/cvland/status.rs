@@ -2,9 +2,10 @@
 
 use super::Daemon;
 use super::config::Peer;
+use super::relay::udp_relay_state;
 use cvlan_base::fault::IPV6_OFF;
 use cvlan_link::local::{
-    AWAY, DIRECT, PeerState, RELAYED, Status, StatusQuery, UNREACHED, Warning,
+    AWAY, DIRECT, OVER_TCP, OVER_UDP, PeerState, RELAYED, Status, StatusQuery, UNREACHED, Warning,
 };
 use cvlan_system::interfaces::is_ipv6_off;
 use cvlan_tunnel::{self as tunnel, Conflict, Tunnel};
@@ -35,6 +36,7 @@ impl<T: Tunnel> Daemon<T> {
             checkpoint,
             relay: self.relay.borrow().clone(),
             relay_round_trips: self.relay_round_trips.borrow().clone(),
+            udp_relays: self.tunnel.udp_relays().into_iter().map(udp_relay_state).collect(),
             peers,
             warnings: conflicts
                 .iter()
@@ -99,7 +101,7 @@ impl<T: Tunnel> Daemon<T> {
     async fn gateway_state(&self) -> Option<PeerState> {
         let config = self.config.as_ref().filter(|_| self.up)?;
         let gateway = config.peers.get(&self.gateway_id()?)?;
-        Some(peer_state(gateway, &self.tunnel.peer_stats(&gateway.public_key).await?))
+        Some(peer_state(gateway, &self.tunnel.peer_stats(&gateway.public_key).await?, &self.tunnel))
     }
 
     /// Returns the checkpoint of the running configuration, and its peers.
@@ -112,18 +114,25 @@ impl<T: Tunnel> Daemon<T> {
         }
         let by_key: BTreeMap<_, _> = stats.iter().map(|stats| (stats.public_key, stats)).collect();
         let peers = config.peers.values();
-        let peers = peers.filter_map(|peer| Some(peer_state(peer, by_key.get(&peer.public_key)?)));
+        let peers = peers
+            .filter_map(|peer| Some(peer_state(peer, by_key.get(&peer.public_key)?, &self.tunnel)));
         Some((config.checkpoint.clone(), peers.collect()))
     }
 }
 
-fn peer_state(peer: &Peer, stats: &tunnel::PeerStats) -> PeerState {
+fn peer_state(peer: &Peer, stats: &tunnel::PeerStats, tunnel: &impl Tunnel) -> PeerState {
     let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
     let path = match stats.reach {
         tunnel::Reach::Direct => DIRECT,
         tunnel::Reach::Relayed => RELAYED,
         tunnel::Reach::Unanswered => UNREACHED,
         tunnel::Reach::Absent => AWAY,
+    };
+    let udp_relay = (path == RELAYED).then(|| tunnel.udp_relay_of(&peer.public_key));
+    let relay_transport = match udp_relay {
+        Some(Some(_)) => OVER_UDP,
+        Some(None) => OVER_TCP,
+        None => "",
     };
     PeerState {
         node_id: peer.node_id.to_string(),
@@ -133,6 +142,8 @@ fn peer_state(peer: &Peer, stats: &tunnel::PeerStats) -> PeerState {
         tx_bytes: stats.tx_bytes,
         path: path.to_owned(),
         path_for_ms: ms(stats.reach_for),
+        relay_transport: relay_transport.to_owned(),
+        relay: udp_relay.flatten().unwrap_or_default(),
     }
 }
 

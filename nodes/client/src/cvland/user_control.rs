@@ -146,6 +146,7 @@ impl<T: Tunnel> Daemon<T> {
         values.offered_routes_only =
             change.offered_routes_only.unwrap_or(values.offered_routes_only);
         values.overlap = change.overlap.unwrap_or(values.overlap);
+        values.relay_transport = change.relay_transport.unwrap_or(values.relay_transport);
         values.exit_lan_access = change.exit_lan_access.unwrap_or(values.exit_lan_access);
         values.docker_short_names = change.docker_short_names.unwrap_or(values.docker_short_names);
         values.trusted_interfaces = change.trusted_interfaces.unwrap_or(values.trusted_interfaces);

@@ -3,14 +3,16 @@
 //! ```text
 //!  one UDP socket ─► STUN of each controller ─► the address that each one saw ─► kind of NAT
 //!  TCP ─► each controller ─► latency of the relay
-//!  cvland ─► the round trips by which it chose its relay
+//!  cvland ─► the round trips by which it chose its relay, and its probes of stand-alone relays
 //! ```
 
 use super::{Format, print, print_json, table};
 use crate::controller_udp::{self, ATTEMPTS};
 use crate::ctrl::CtrlRequest;
-use crate::ctrl::status::DaemonLocation;
+use crate::ctrl::status::{DaemonLocation, PeerStatus};
+use cvlan_base::relay_report::{SILENT, WRONG_CLOCK, WRONG_KEY};
 use cvlan_link::controller::ControllerUrl;
+use cvlan_link::local::{OVER_TCP, OVER_UDP, UdpRelayState};
 use cvlan_link::store::Store;
 use serde::Serialize;
 use std::net::{IpAddr, SocketAddr};
@@ -30,6 +32,25 @@ struct Report {
     /// The HTTP proxy for relay connections; `none` if they are direct.
     proxy: String,
     relays: Vec<Relay>,
+    udp_relays: Vec<UdpRelay>,
+    /// Number of peers whose packets take the TCP relay.
+    peers_over_tcp: usize,
+}
+
+/// A relay for which `cvland` has a ticket.
+#[derive(Debug, Default, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct UdpRelay {
+    name: String,
+    standalone: bool,
+    endpoint: String,
+    /// The result of the last probe of a stand-alone relay.
+    state: String,
+    round_trip_ms: Option<f64>,
+    /// This machine has run into its rate limit in the last minute.
+    throttled: bool,
+    /// Number of peers whose packets take it.
+    peers: usize,
 }
 
 /// The results for one controller's relay.
@@ -74,7 +95,13 @@ pub async fn run(daemon: &DaemonLocation, format: Format) -> anyhow::Result<()> 
         relays.push(Relay { url, ..relay });
     }
     let seen: Vec<SocketAddr> = relays.iter().filter_map(|relay| relay.seen).collect();
-    let report = Report { nat: classify_nat(&seen, is_own), proxy, relays };
+    let report = Report {
+        nat: classify_nat(&seen, is_own),
+        proxy,
+        relays,
+        udp_relays: status.udp_relays.iter().map(|it| UdpRelay::new(it, &status.peers)).collect(),
+        peers_over_tcp: status.peers.iter().filter(|peer| peer.relay_transport == OVER_TCP).count(),
+    };
     match format {
         Format::Json => print_json(&report),
         Format::Table => {
@@ -137,6 +164,37 @@ impl Relay {
     }
 }
 
+impl UdpRelay {
+    fn new(relay: &UdpRelayState, peers: &[PeerStatus]) -> Self {
+        let is_user =
+            |peer: &&PeerStatus| peer.relay_transport == OVER_UDP && peer.relay == relay.name;
+        Self {
+            name: relay.name.clone(),
+            standalone: relay.is_standalone,
+            endpoint: relay.endpoint.clone(),
+            state: relay.state.clone(),
+            round_trip_ms: (relay.round_trip_us > 0).then(|| relay.round_trip_us as f64 / 1_000.0),
+            throttled: relay.is_throttled,
+            peers: peers.iter().filter(is_user).count(),
+        }
+    }
+
+    /// The line of a stand-alone relay. The table has the controllers.
+    fn probe_text(&self) -> String {
+        let result = match (self.state.as_str(), self.round_trip_ms) {
+            (_, Some(ms)) => format!("reached over UDP in {ms:.1} ms"),
+            _ if self.endpoint.is_empty() => "its name does not resolve".to_owned(),
+            (SILENT, _) => "no reply; it is down, or a firewall blocks UDP".to_owned(),
+            (WRONG_KEY, _) => "it runs with another key".to_owned(),
+            (WRONG_CLOCK, _) => "its clock is more than a day ahead".to_owned(),
+            ("", _) => "not probed yet".to_owned(),
+            (other, _) => other.to_owned(),
+        };
+        let at = if self.endpoint.is_empty() { "" } else { " at " };
+        format!("Stand-alone relay {}{at}{}: {result}\n", self.name, self.endpoint)
+    }
+}
+
 fn ms(since: Instant) -> u64 {
     u64::try_from(since.elapsed().as_millis()).unwrap_or(u64::MAX)
 }
@@ -166,7 +224,26 @@ impl Report {
                 format!("Proxy: {proxy}; TCP and UDP are direct connections, without the proxy\n")
             }
         };
-        format!("NAT: {}\n{proxy}\n{}", self.nat, table(&rows))
+        let standalone = self.udp_relays.iter().filter(|relay| relay.standalone);
+        let probes: String = standalone.map(UdpRelay::probe_text).collect();
+        format!("NAT: {}\n{proxy}{probes}{}\n{}", self.nat, self.peers_text(), table(&rows))
+    }
+
+    /// Empty if no peer is relayed.
+    fn peers_text(&self) -> String {
+        let used = self.udp_relays.iter().filter(|relay| relay.peers > 0);
+        let over_udp = used.map(|UdpRelay { name, peers, throttled, .. }| {
+            let limit = if *throttled { " (at its rate limit)" } else { "" };
+            format!("{peers} over UDP through {name}{limit}")
+        });
+        let over_tcp =
+            (self.peers_over_tcp > 0).then(|| format!("{} over TCP", self.peers_over_tcp));
+        let counts: Vec<String> = over_udp.chain(over_tcp).collect();
+        if counts.is_empty() {
+            String::new()
+        } else {
+            format!("Relayed peers: {}\n", counts.join(", "))
+        }
     }
 }
 
@@ -184,7 +261,8 @@ mod tests {
             udp_ms: None,
             seen: None,
         };
-        let report = Report { nat: "none", proxy: "none".into(), relays: vec![relay] };
+        let report =
+            Report { nat: "none", proxy: "none".into(), relays: vec![relay], ..Report::default() };
         let expected = "\
 NAT: none
 
@@ -192,6 +270,36 @@ RELAY        TCP   UDP     SEES THIS MACHINE AS  IN USE  ROUND TRIP
 https://a:1  3 ms  closed  -                     yes     2.5 ms
 ";
         assert_eq!(report.text(), expected);
+    }
+
+    #[test]
+    fn standalone_relays_and_transports_precede_the_table() {
+        let relay = |name: &str, state: &str, round_trip_ms, peers| UdpRelay {
+            name: name.into(),
+            standalone: true,
+            endpoint: "192.0.2.1:8444".into(),
+            state: state.into(),
+            round_trip_ms,
+            throttled: false,
+            peers,
+        };
+        let udp_relays =
+            vec![relay("sgp", "reached", Some(2.5), 3), relay("fra", "wrong_key", None, 0)];
+        let report = Report {
+            nat: "none",
+            proxy: "none".into(),
+            udp_relays,
+            peers_over_tcp: 1,
+            relays: Vec::new(),
+        };
+        let expected = "\
+NAT: none
+Stand-alone relay sgp at 192.0.2.1:8444: reached over UDP in 2.5 ms
+Stand-alone relay fra at 192.0.2.1:8444: it runs with another key
+Relayed peers: 3 over UDP through sgp, 1 over TCP
+
+RELAY ";
+        assert!(report.text().starts_with(expected), "{}", report.text());
     }
 
     #[test]

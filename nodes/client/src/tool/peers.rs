@@ -14,7 +14,7 @@ pub fn show(status: &Status, name: Option<&str>, format: Format) -> anyhow::Resu
     match format {
         Format::Json => print_json(&peers),
         Format::Table => {
-            print(&text(&peers, &status.relay));
+            print(&text(&peers));
             Ok(())
         }
     }
@@ -56,14 +56,15 @@ pub(crate) fn find<'a>(status: &'a Status, name: &str) -> anyhow::Result<&'a Pee
     })
 }
 
-/// The endpoint of a relayed peer is this machine's relay.
-fn text(peers: &[&PeerStatus], relay: &str) -> String {
+/// The endpoint of a relayed peer is its relay.
+fn text(peers: &[&PeerStatus]) -> String {
     let head = ["NAME", "ADDRESS", "PATH", "SINCE", "ENDPOINT", "RECEIVED", "SENT", "WHY"];
     let mut rows = vec![head.map(str::to_owned).to_vec()];
     for peer in peers {
         let address = if peer.ipv4.is_empty() { &peer.ipv6 } else { &peer.ipv4 };
         let or_dash = |text: &str| if text.is_empty() { "-".to_owned() } else { text.to_owned() };
-        let endpoint = if peer.path == RELAYED { Some(relay) } else { peer.endpoint.as_deref() };
+        let endpoint =
+            if peer.path == RELAYED { Some(&*peer.relay) } else { peer.endpoint.as_deref() };
         rows.push(vec![
             peer.name.clone(),
             address.clone(),
@@ -76,10 +77,18 @@ fn text(peers: &[&PeerStatus], relay: &str) -> String {
             or_dash(endpoint.unwrap_or_default()),
             format_bytes(peer.rx_bytes),
             format_bytes(peer.tx_bytes),
-            peer.reason.clone(),
+            reason_with_transport(peer),
         ]);
     }
     table(&rows)
+}
+
+fn reason_with_transport(peer: &PeerStatus) -> String {
+    match (peer.relay_transport.to_uppercase().as_str(), peer.reason.as_str()) {
+        ("", reason) => reason.to_owned(),
+        (transport, "") => format!("over {transport}"),
+        (transport, reason) => format!("over {transport}; {reason}"),
+    }
 }
 
 #[cfg(test)]
@@ -89,12 +98,12 @@ mod tests {
     #[test]
     fn only_a_relayed_peer_names_the_relay() {
         for (path, names_relay) in [(RELAYED, true), ("direct", false), ("away", false)] {
-            let peer = PeerStatus { path: path.into(), ..PeerStatus::default() };
-            assert_eq!(
-                text(&[&peer], "https://c:1").contains("https://c:1"),
-                names_relay,
-                "{path}"
-            );
+            let peer = PeerStatus {
+                path: path.into(),
+                relay: "https://c:1".into(),
+                ..PeerStatus::default()
+            };
+            assert_eq!(text(&[&peer]).contains("https://c:1"), names_relay, "{path}");
         }
     }
 

@@ -1,7 +1,7 @@
 //! `cvlancli ping`: pings a machine of the CVLAN, and reports the path that the packets took.
 
 use super::{Format, peers, print, print_json};
-use crate::ctrl::status::{DaemonLocation, GATEWAY, PeerStatus, Status};
+use crate::ctrl::status::{DaemonLocation, GATEWAY, PeerStatus};
 use rustix::fd::OwnedFd;
 use rustix::net::sockopt::{Timeout, set_socket_timeout};
 use rustix::net::{
@@ -60,7 +60,7 @@ pub async fn run(
         let rtt = ping(address)?;
         // Read the status after the reply: the first packet may have changed the path.
         let status = daemon.status().await?;
-        let result = PingResult::new(&status, peers::find(&status, &node_id)?, address, rtt);
+        let result = PingResult::new(peers::find(&status, &node_id)?, address, rtt);
         if format == Format::Table {
             print(&format!("{}\n", result.text(name)));
         }
@@ -78,10 +78,10 @@ fn address_of(peer: &PeerStatus) -> anyhow::Result<IpAddr> {
 }
 
 impl PingResult {
-    fn new(status: &Status, peer: &PeerStatus, address: IpAddr, rtt: Option<Duration>) -> Self {
+    fn new(peer: &PeerStatus, address: IpAddr, rtt: Option<Duration>) -> Self {
         let relayed = peer.path == "relayed";
         let via =
-            if relayed { status.relay.clone() } else { peer.endpoint.clone().unwrap_or_default() };
+            if relayed { peer.relay.clone() } else { peer.endpoint.clone().unwrap_or_default() };
         let ms = rtt.map(|rtt| (rtt.as_secs_f64() * 10_000.0).round() / 10.0);
         Self { address, ms, path: peer.path.clone(), via, reason: peer.reason.clone() }
     }

@@ -5,7 +5,7 @@ use crate::ctrl::status::DaemonLocation;
 use crate::ctrl::{CtrlRequest, ask_cvland};
 use crate::preferences::{
     CtrlChange, CtrlPreferences, HostChange, HostPreferences, HostRequest, InterfacePattern,
-    OverlapMode,
+    OverlapMode, RelayTransport,
 };
 use anyhow::{Context, Result};
 use clap::ValueEnum;
@@ -51,6 +51,9 @@ pub struct Set {
     /// the host's firewall still apply. Needs root
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true", value_parser = BoolishValueParser::new(), hide_possible_values = true)]
     tailscale_exemption: Option<bool>,
+    /// How to relay packets for peers without a direct path. It applies to both directions
+    #[arg(long, value_name = "TRANSPORT", value_enum)]
+    relay_transport: Option<RelayTransport>,
     /// Resolve short names also for containers on Docker's user-defined networks
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true", value_parser = BoolishValueParser::new(), hide_possible_values = true)]
     docker_short_names: Option<bool>,
@@ -84,6 +87,7 @@ pub async fn run(daemon: &DaemonLocation, flags: Set, format: Format) -> Result<
         accept_dns: flags.accept_dns,
         offered_routes_only: flags.offered_routes_only,
         tailscale_exemption: flags.tailscale_exemption,
+        relay_transport: flags.relay_transport,
         overlap: flags.overlap,
         exit_lan_access: flags.exit_lan_access,
         docker_short_names: flags.docker_short_names,
@@ -153,6 +157,8 @@ fn text(Preferences { host, ctrl }: &Preferences) -> String {
         rows.push(("operator", list(ctrl.operator.iter().map(|it| it.name.clone()).collect())));
     }
     rows.push(("tailscale-exemption", host.tailscale_exemption.to_string()));
+    let transport = host.relay_transport.to_possible_value().map(|it| it.get_name().to_owned());
+    rows.push(("relay-transport", transport.unwrap_or_default()));
     for known in &host.known_networks {
         let source = if known.is_trusted {
             "trusted by a user"

@@ -126,7 +126,7 @@ impl Conversation {
     }
 }
 
-fn inside<T: Send>(netns: &Netns, work: impl FnOnce() -> T + Send) -> T {
+pub(crate) fn inside<T: Send>(netns: &Netns, work: impl FnOnce() -> T + Send) -> T {
     let netns = File::open(Path::new("/run/netns").join(&netns.0)).unwrap();
     let enter_and_work = || {
         move_into_link_name_space(netns.as_fd(), Some(LinkNameSpaceType::Network)).unwrap();

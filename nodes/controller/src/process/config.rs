@@ -13,6 +13,7 @@ use cvlan_admin::service::delivery::backup_dir::schedule::Schedule;
 use cvlan_core::name::{name_check, path_mistake};
 use cvlan_projections::PostgresUrl;
 use cvlan_raft::LogStore;
+use cvlan_relay::RateLimit;
 use cvlan_runtime::base::clock::now_ms;
 use cvlan_runtime::cluster::force::Force;
 use cvlan_runtime::http::install;
@@ -202,6 +203,9 @@ settings! {
     hsts_max_age: NonZeroU64, "CVLAN_HSTS_MAX_AGE", "SECONDS" [value_parser = trimmed::<NonZeroU64>];
     /// Relay encrypted packets between machines that have no direct path [default: on]
     relay: Switch, "CVLAN_RELAY", "on|off" [value_parser = trimmed::<Switch>];
+    /// What one machine or app may send through this controller's relay, in Mbit/s; 0 means no
+    /// limit [default: 100]
+    relay_rate_limit: u32, "CVLAN_RELAY_RATE_LIMIT", "MBITS" [value_parser = trimmed::<u32>];
     /// Name of this controller's location, such as sgp. Apps use a relay of the nearest location;
     /// the controllers without a name count as one location
     location: String, "CVLAN_LOCATION", "NAME";
@@ -338,6 +342,7 @@ pub struct Options {
     pub hsts_max_age: Option<Duration>,
     /// Whether to relay packets between machines that have no direct path.
     pub relay: bool,
+    pub relay_rate_limit: RateLimit,
     /// The DERP region of this controller; empty for the default one.
     pub location: String,
     /// Whether to rate-limit unauthenticated requests. Only tests and benchmarks disable this.
@@ -375,6 +380,7 @@ impl Settings {
             presence_expiry: NonZeroU64::new(presence::EXPIRY.as_secs()),
             ephemeral_timeout: NonZeroU64::new(ephemeral::TIMEOUT.as_secs()),
             relay: Some(Switch::On),
+            relay_rate_limit: Some(RateLimit::CONTROLLER_DEFAULT.0),
             ..Self::default()
         }
     }
@@ -542,6 +548,7 @@ impl Settings {
             trusted_proxies: parse_proxies(&set.trusted_proxies.unwrap_or_default())?,
             hsts_max_age: seconds(set.hsts_max_age),
             relay: set.relay != Some(Switch::Off),
+            relay_rate_limit: set.relay_rate_limit.map_or(RateLimit::CONTROLLER_DEFAULT, RateLimit),
             location: set.location.unwrap_or_default(),
             rate_limits: true,
         })

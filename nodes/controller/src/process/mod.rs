@@ -8,3 +8,4 @@ pub mod jobs;
 pub mod reachability;
 pub mod start;
 pub mod start_error;
+mod udp_relay;

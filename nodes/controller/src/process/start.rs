@@ -13,6 +13,7 @@ pub use crate::process::config::Options;
 pub use crate::process::start_error::StartError;
 
 use crate::process::jobs::{self, Certificates};
+use crate::process::udp_relay;
 use cvlan_admin::http::admin::events::{AUDITS_SHARE, FOLLOWERS_MAX, FOLLOWERS_SHARE};
 use cvlan_admin::http::admin::export::{BACKUPS_MAX, EXPORTS_MAX, EXPORTS_SHARE};
 use cvlan_admin::http::admin::{RESPONSES_MAX, RESPONSES_SHARE};
@@ -22,7 +23,6 @@ use cvlan_core::member::MemberCommand;
 use cvlan_core::system::SystemCommand;
 use cvlan_core::{Command, Meta, version};
 use cvlan_raft::{Disk, LogStore, Role};
-use cvlan_relay::stun;
 use cvlan_runtime::base::agent_runtime;
 use cvlan_runtime::base::clock::now_ms;
 use cvlan_runtime::base::counters::Metrics;
@@ -458,7 +458,8 @@ fn serve_all(
     let admin_router = cvlan_admin::http::admin::router(app.clone())
         .map_err(|e| StartError::Setup(e.detail.into()))?;
     let pages = cvlan_admin::http::admin::fallback(app.clone(), options.hsts_max_age);
-    let relay = options.relay.then(|| relay::create(app, &options.location));
+    let relay =
+        options.relay.then(|| relay::create(app, &options.location, options.relay_rate_limit));
     let agent_router = http::agent::router(app.clone(), relay.clone());
     let listen = |port: Port, tls, connections_max, write_timeout, address_share| {
         let (trusted_proxies, metrics) = (options.trusted_proxies.clone(), app.metrics.clone());
@@ -511,8 +512,8 @@ fn serve_all(
         spawn(serve(metrics, cvlan_admin::http::metrics::router(app.clone()), draining())),
     ];
     if let Some(relay) = relay {
+        serving.extend(udp_relay::start(app, agent_at, options.relay_rate_limit));
         serving.push(agent_runtime::spawn(relay::run_maintenance(app.clone(), relay)));
-        serving.push(agent_runtime::spawn(stun::serve(agent_at, draining())));
     }
     Ok(serving)
 }

@@ -9,6 +9,9 @@ use std::fmt;
 pub const DIRECT: &str = "direct";
 /// Path of a peer that is reached through a relay.
 pub const RELAYED: &str = "relayed";
+/// Transports of a relayed path.
+pub const OVER_UDP: &str = "udp";
+pub const OVER_TCP: &str = "tcp";
 /// Path of a peer that is online but does not respond.
 pub const UNREACHED: &str = "unreached";
 /// Path of a peer that does not respond and may be offline.
@@ -315,6 +318,35 @@ pub struct Status {
     /// The relays that responded to the last measurement, the preferred one first.
     #[prost(message, repeated, tag = "39")]
     pub relay_round_trips: Vec<RelayRoundTrip>,
+    /// The UDP relays for which this machine has tickets.
+    #[prost(message, repeated, tag = "40")]
+    pub udp_relays: Vec<UdpRelayState>,
+}
+
+/// What the data daemon knows about a UDP relay. Tools print it as JSON.
+#[derive(Clone, PartialEq, Eq, prost::Message, Serialize, Deserialize)]
+pub struct UdpRelayState {
+    /// The id of the stand-alone relay, or of the cluster member.
+    #[prost(uint64, tag = "1")]
+    pub id: u64,
+    /// A controller is named by its URL.
+    #[prost(string, tag = "2")]
+    pub name: String,
+    #[prost(bool, tag = "3")]
+    pub is_standalone: bool,
+    /// The result of the last probe: reached, silent, wrong_key, wrong_clock or full. Empty before
+    /// the first one, and for a controller, which is not probed.
+    #[prost(string, tag = "4")]
+    pub state: String,
+    /// The address that responded, or else the first one.
+    #[prost(string, tag = "5")]
+    pub endpoint: String,
+    /// Zero unless it was reached.
+    #[prost(uint64, tag = "6")]
+    pub round_trip_us: u64,
+    /// This machine has run into the relay's rate limit in the last minute.
+    #[prost(bool, tag = "7")]
+    pub is_throttled: bool,
 }
 
 /// The round trip by which the data daemon ranks a relay. Tools print it as JSON.
@@ -478,6 +510,12 @@ pub struct PeerState {
     /// How long it has been on this path.
     #[prost(uint64, tag = "7")]
     pub path_for_ms: u64,
+    /// [`OVER_UDP`] or [`OVER_TCP`] if the path is [`RELAYED`], and else empty.
+    #[prost(string, tag = "8")]
+    pub relay_transport: String,
+    /// The name of the pair's UDP relay; empty if it has none.
+    #[prost(string, tag = "9")]
+    pub relay: String,
 }
 
 /// Packets dropped by access rules. Tools print it as JSON.

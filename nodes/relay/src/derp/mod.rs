@@ -110,6 +110,7 @@ impl Framing for Derp {
             RelayMessage::KeepAlive => frame::encode(out, frame::KEEP_ALIVE, &[]),
             // An app keeps sending to an absent peer, and reconnects after any close.
             RelayMessage::PeerPresent(_) | RelayMessage::ShuttingDown => {}
+            RelayMessage::UdpRelays => {}
         }
     }
 

@@ -81,7 +81,7 @@ impl Graph {
         let members = Vec::from_iter(0..3 + rng.below(4));
         let start = |&id: &u64| {
             let own = OwnMember { id, ..OwnMember::default() };
-            let relay = Relay::new(own, nodes.clone(), Arc::default());
+            let relay = Relay::new(own, nodes.clone(), Arc::default(), LIMIT);
             relay.set_members(&members);
             relay
         };

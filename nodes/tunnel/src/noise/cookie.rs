@@ -9,6 +9,7 @@ use blake2::digest::{KeyInit, Mac as _};
 use blake2::{Blake2s256, Blake2sMac, Digest};
 use chacha20poly1305::XChaCha20Poly1305;
 use chacha20poly1305::aead::AeadInPlace;
+use cvlan_base::net::udp_relay::Channel;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
@@ -111,10 +112,10 @@ impl CookieChecker {
         &mut self,
         macs: Macs,
         sender: u32,
-        source: SocketAddr,
+        (source, channel): (SocketAddr, Option<Channel>),
         now_ms: u64,
     ) -> Result<Option<Vec<u8>>, DropReason> {
-        let mut cookie = self.cookie_of(source, now_ms)?;
+        let mut cookie = self.cookie_of(source, channel, now_ms)?;
         if is_mac(&cookie, macs.before_mac2, macs.mac2) {
             return Ok(None);
         }
@@ -125,7 +126,13 @@ impl CookieChecker {
         Ok(Some([&COOKIE_REPLY[..], &sender.to_le_bytes(), &nonce, &cookie, &tag].concat()))
     }
 
-    fn cookie_of(&mut self, source: SocketAddr, now_ms: u64) -> Result<Mac, DropReason> {
+    /// Deviation: at a UDP relay, the channel is a part of the address.
+    fn cookie_of(
+        &mut self,
+        source: SocketAddr,
+        channel: Option<Channel>,
+        now_ms: u64,
+    ) -> Result<Mac, DropReason> {
         let (secret, _) = match &mut self.secret {
             Some(secret) if now_ms < secret.1 + COOKIE_LIFETIME_MS => secret,
             expired => expired.insert((random()?.into(), now_ms)),
@@ -134,7 +141,8 @@ impl CookieChecker {
             IpAddr::V4(ip) => ip.to_ipv6_mapped(),
             IpAddr::V6(ip) => ip,
         };
-        mac(secret.as_ref(), &[&ip.octets()[..], &source.port().to_be_bytes()].concat())
+        let channel = channel.map(Channel::to_bytes).unwrap_or_default();
+        mac(secret.as_ref(), &[&ip.octets()[..], &source.port().to_be_bytes(), &channel].concat())
     }
 }
 
@@ -145,6 +153,8 @@ pub(super) enum Sender {
     Network(IpAddr),
     /// Authenticated by the relay.
     Relayed(PublicKey),
+    /// Many peers share the address of a UDP relay.
+    Channel(SocketAddr, Channel),
     /// Knows the index of a pending initiation.
     Responder(u32),
 }

@@ -9,7 +9,7 @@ use super::tai64n::Tai64n;
 use super::timers::{Demand, Retry, RetryTimer};
 use super::wire::{CookieReply, INITIATION, InitiationBody, Mac, Message, RESPONSE, ResponseBody};
 use super::{Channel, PeerId};
-use crate::datagram::DatagramSource;
+use crate::datagram::{DatagramSource, RelayChannel};
 use crate::{DropReason, PublicKey};
 use foldhash::quality::FixedState;
 use std::collections::BTreeMap;
@@ -206,12 +206,18 @@ impl Handshakes {
                 self.checker.check_mac1(macs)?;
                 match incoming.source {
                     _ if !is_under_load => {}
-                    DatagramSource::Address(at) => {
-                        if let Some(reply) = self.checker.check_mac2(macs, sender, at, now_ms)? {
+                    DatagramSource::Address(at)
+                    | DatagramSource::Channel(RelayChannel { at, .. }) => {
+                        let channel = incoming.source.channel();
+                        if let Some(reply) =
+                            self.checker.check_mac2(macs, sender, (at, channel), now_ms)?
+                        {
                             self.local.events.push(Event::CookieReply(reply));
                             return Err(DropReason::CookieRequired);
                         }
-                        self.limiter.admit(Sender::at(at.ip()), now_ms)?;
+                        let proved =
+                            channel.map_or(Sender::at(at.ip()), |it| Sender::Channel(at, it));
+                        self.limiter.admit(proved, now_ms)?;
                     }
                     // Deviation: the relay has authenticated the sender, which proves more than a cookie.
                     DatagramSource::Relay(key) => {

@@ -339,7 +339,7 @@ fn a_cookie_reply_to_a_response_counts() {
         let Ok(Message::Response { sender, macs, .. }) = Message::parse(&response) else {
             panic!()
         };
-        checker.check_mac2(macs, sender, source, now_ms).unwrap()
+        checker.check_mac2(macs, sender, (source, None), now_ms).unwrap()
     };
     let reply = reply_to_next_response(&mut b, 1).unwrap();
     deliver(&mut b, &reply, 2).unwrap();
@@ -352,7 +352,8 @@ fn a_cookie_is_used_for_two_minutes() {
     let mut message = [&wire::INITIATION[..], &[0; 112]].concat();
     let mac1 = generator.add_macs(&mut message, 1).unwrap();
     let Ok(Message::Initiation { macs, .. }) = Message::parse(&message) else { panic!() };
-    let reply = checker.check_mac2(macs, 0, ([192, 0, 2, 1], 7).into(), 1).unwrap().unwrap();
+    let reply =
+        checker.check_mac2(macs, 0, (([192, 0, 2, 1], 7).into(), None), 1).unwrap().unwrap();
     let Ok(Message::CookieReply { reply, .. }) = Message::parse(&reply) else { panic!() };
     generator.consume_reply(reply, &mac1, 1).unwrap();
     let has_mac2 = [120_000, 120_001].map(|now_ms| {

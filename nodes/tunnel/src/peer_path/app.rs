@@ -122,6 +122,6 @@ pub(super) fn seal_for_app(keys: &DiscoKeys, message: Message) -> Option<Vec<u8>
         Message::Invite(own) | Message::InviteReply(own) => {
             DiscoMessage::CallMeMaybe(own.public_addresses)
         }
-        Message::MtuProbe(_) | Message::Pong { .. } => return None,
+        Message::MtuProbe(_) | Message::Pong { .. } | Message::RelayInvite => return None,
     })
 }

@@ -84,6 +84,11 @@ impl PeerPath {
                     self.begin_round(remote.public_addresses, now);
                 }
             }
+            Message::RelayInvite => {
+                if let Some(path) = self.open_relay_path(now) {
+                    path.accept_invitation(now);
+                }
+            }
             // These arrive over UDP.
             Message::Ping(_) | Message::MtuProbe(_) | Message::Pong { .. } => {}
         }

@@ -14,10 +14,15 @@
 //! duplicates, so a path change loses no packet.
 //!
 //! While data is relayed, machines try to open a direct path: see `hole_punch.rs`. Apps do that
-//! with other messages: see `app.rs`.
+//! with other messages: see `app.rs`. Until then, two machines move from the TCP relay to a UDP
+//! relay if they can: see `relay_path.rs`.
 
 mod app;
+mod binding;
 mod hole_punch;
+mod relay_path;
+mod selected_channel;
+mod udp_relay;
 
 use crate::PublicKey;
 use crate::datagram::{DatagramKind, MessageTarget, OutgoingMessage, SendVia};
@@ -26,7 +31,10 @@ use crate::disco::DiscoKeys;
 use crate::message::{Message, OwnKey, PeerKeys};
 use crate::path_mtu::PathMtu;
 use crate::public_address::PublicAddress;
+use crate::udp_relays::UdpRelays;
 use hole_punch::{INVITE_DELAY, PendingMessage, Round};
+pub(crate) use relay_path::Received;
+use relay_path::RelayPath;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
@@ -76,6 +84,7 @@ struct Ping {
 /// State that the paths to all peers share, borrowed by one of them for a step.
 pub(crate) struct StepContext<'a> {
     pub public_address: &'a mut PublicAddress,
+    pub udp_relays: &'a mut UdpRelays,
     pub next_id: &'a mut u64,
     /// Messages to send.
     pub out: &'a mut Vec<OutgoingMessage>,
@@ -113,6 +122,8 @@ pub(crate) struct PeerPath {
     /// The MTU state of the direct path.
     mtu: PathMtu,
     alternate: Option<AlternatePath>,
+    /// Set while data is relayed, unless the peer is an app.
+    relay_path: Option<Box<RelayPath>>,
     blocked_since: Option<Instant>,
     round: Option<Round>,
     /// When the next round begins, and how many there have been.
@@ -152,6 +163,7 @@ impl PeerPath {
             direct: None,
             mtu: PathMtu::default(),
             alternate: None,
+            relay_path: None,
             blocked_since: None,
             round: None,
             next_round: None,
@@ -191,10 +203,11 @@ impl PeerPath {
         self.direct.as_ref().map(|direct| direct.endpoint)
     }
 
-    /// Returns true if the direct path is an MTU black hole. An app counts as one, because its
+    /// Returns true if the path in use is an MTU black hole. An app counts as one, because its
     /// MTU is 1280 on every path.
     pub fn is_black_hole(&self) -> bool {
-        self.mtu.is_black_hole || self.is_app()
+        let relayed = self.relay_path.as_ref().filter(|_| self.direct.is_none());
+        self.mtu.is_black_hole || self.is_app() || relayed.is_some_and(|path| path.is_black_hole())
     }
 
     /// Since when the relay has accepted packets for the peer.
@@ -210,7 +223,7 @@ impl PeerPath {
     /// Returns true if packets have a path. `relay` means that a relay is connected, or will
     /// reconnect soon.
     pub fn has_path(&self, relay: bool, now: Instant) -> bool {
-        self.direct.is_some() || relay && self.is_at_relay(now)
+        self.direct.is_some() || self.udp_relay().is_some() || relay && self.is_at_relay(now)
     }
 
     fn is_at_relay(&self, now: Instant) -> bool {
@@ -260,6 +273,9 @@ impl PeerPath {
     pub fn host_network_changed(&mut self, now: Instant) {
         let is_in_use = self.is_used(now);
         self.blocked_since = None;
+        if let Some(path) = &mut self.relay_path {
+            path.host_network_changed(now);
+        }
         if let Some(direct) = &mut self.direct {
             if is_in_use { direct.mark_suspect(now) } else { direct.mark_suspect_idle() }
         }
@@ -298,13 +314,7 @@ impl PeerPath {
             self.last_data = Some(now);
         }
         let relay = self.has_relay && self.is_at_relay(now);
-        let Some(direct) = &mut self.direct else {
-            if relay {
-                self.relayed_since.get_or_insert(now);
-                return SendVia::Relay;
-            }
-            return SendVia::Nowhere;
-        };
+        let Some(direct) = &mut self.direct else { return self.send_via_relays(kind, relay, now) };
         let is_suspect = direct.is_suspect(now);
         if kind == DatagramKind::Keepalive {
             return SendVia::Direct(direct.endpoint);
@@ -354,7 +364,15 @@ impl PeerPath {
             self.last_data = Some(now);
             self.schedule_rounds(now, INVITE_DELAY);
         }
-        // The peer uses the relay, so it suspects the direct path.
+        if let Some(path) = self.open_relay_path(now) {
+            path.record_data(now);
+            path.record_tcp_data(now);
+        }
+        self.suspect_silent_direct_path(now);
+    }
+
+    /// The peer uses a relay, so it suspects the direct path.
+    fn suspect_silent_direct_path(&mut self, now: Instant) {
         let silent =
             self.direct.as_mut().filter(|direct| !within(now, direct.last_received, PROBE_DELAY));
         if let Some(direct) = silent {
@@ -395,7 +413,7 @@ impl PeerPath {
                 }
             }
             // These arrive through the relay.
-            Message::Invite(_) | Message::InviteReply(_) => {}
+            Message::Invite(_) | Message::InviteReply(_) | Message::RelayInvite => {}
         }
     }
 
@@ -470,6 +488,7 @@ impl PeerPath {
         self.begin_due_round(context.now);
         self.send_pending(context);
         self.ping_candidates(context);
+        self.step_relay_path(context);
         self.due()
     }
 
@@ -478,7 +497,9 @@ impl PeerPath {
         let direct = self.direct.as_ref().map(DirectPath::due);
         let round = self.round.map(|round| round.due());
         let pending = self.pending.as_ref().map(|(_, at)| *at);
-        [direct, self.mtu.due(), round, pending, self.next_round].into_iter().flatten().min()
+        let relayed = self.relay_path.as_ref().map(|path| path.due());
+        let deadlines = [direct, self.mtu.due(), round, pending, self.next_round, relayed];
+        deadlines.into_iter().flatten().min()
     }
 
     /// Sends an MTU probe if one is due. A small ping beside it shows whether the path works at
@@ -583,3 +604,5 @@ fn next_id(context: &mut StepContext) -> u64 {
 mod app_tests;
 #[cfg(test)]
 mod tests;
+#[cfg(test)]
+mod udp_relay_tests;

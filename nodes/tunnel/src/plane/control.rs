@@ -59,7 +59,8 @@ impl Plane {
             requested: VecDeque::new(),
             batch: Batch::default(),
         };
-        let (mut tick, mut paths_due) = (clock() + TICK_INTERVAL, None::<Instant>);
+        let (mut tick, mut paths_due) =
+            (clock() + TICK_INTERVAL, self.transport.as_ref().map(|_| clock()));
         loop {
             let due = paths_due.map_or(tick, |at| at.min(tick));
             match commands.recv_timeout(due.saturating_duration_since(clock())) {
@@ -181,9 +182,8 @@ impl Control<'_> {
     }
 
     fn receive(&mut self, incoming: Incoming) {
-        if let (DatagramSource::Address(at), Some(transport)) =
-            (incoming.source, &self.plane.transport)
-            && let Some(replies) = transport.receive_message(incoming.datagram, at)
+        if let Some(transport) = &self.plane.transport
+            && let Some(replies) = transport.receive_message(incoming.datagram, incoming.source)
         {
             return self.plane.send_messages(replies);
         }
@@ -204,11 +204,11 @@ impl Control<'_> {
             match event {
                 Event::IndexAdded(index, id) => self.plane.peers_write().add_index(index, id),
                 Event::IndexRemoved(index) => self.plane.peers_write().remove_index(index),
-                Event::CookieReply(reply) => {
-                    if let Some(DatagramSource::Address(at)) = source {
-                        self.plane.send_messages(vec![(MessageTarget::Address(at), reply)]);
-                    }
-                }
+                Event::CookieReply(reply) => self.plane.send_messages(match source {
+                    Some(DatagramSource::Address(at)) => vec![(MessageTarget::Address(at), reply)],
+                    Some(DatagramSource::Channel(channel)) => vec![channel.address(reply)],
+                    Some(DatagramSource::Relay(_)) | None => Vec::new(),
+                }),
                 Event::Dropped(reason) => self.plane.drops.add(reason, 1),
                 Event::Peer(id, event) => {
                     if let Some(peer) = self.peer(id) {
@@ -229,7 +229,7 @@ impl Control<'_> {
             PeerEvent::Authenticated => {
                 peer.clear_initiation();
                 if let Some(source) = source {
-                    self.plane.roam_peer(peer, source, 1);
+                    self.plane.roam_peer(peer, source, 1, false);
                 }
             }
             PeerEvent::Initiation(message) => {

@@ -7,10 +7,13 @@ use super::socket::Inbox;
 use super::*;
 use crate::MTU_MIN;
 use crate::bounds::InBounds;
+use crate::datagram::RelayChannel;
 use crate::noise::{HEADER_BYTES, Session, TAG_BYTES, transport_receiver};
 use crate::packet::{
     Content, GroBatch, PACKETS_MAX, VNET_BYTES, addresses, clamp_mss, content, later_fragments,
 };
+use crate::peer_path::Received;
+use cvlan_base::net::udp_relay::Channel;
 use std::io::IoSlice;
 use std::net::IpAddr;
 use std::ops::Range;
@@ -211,6 +214,7 @@ impl Plane {
                 let start = next;
                 next = (next + segment_size).min(range.end);
                 let Some(datagram) = inbox.bytes.get_mut(start..next) else { break };
+                let from = &self.take_channel(datagram, *from);
                 let Some(index) = transport_receiver(datagram) else {
                     self.message_add(datagram, *from);
                     continue;
@@ -240,9 +244,29 @@ impl Plane {
         decrypted
     }
 
+    /// Restores the header of a datagram from a UDP relay, and returns its source. A hub uses no relay.
+    fn take_channel(&self, datagram: &mut [u8], from: DatagramSource) -> DatagramSource {
+        if let (DatagramSource::Address(at), Some(_)) = (from, &self.transport)
+            && let Some(channel) = Channel::take_from(datagram)
+        {
+            return DatagramSource::Channel(RelayChannel { at, channel });
+        }
+        from
+    }
+
+    /// The peer needs to learn that its channel works, even if the copies over TCP are faster.
+    fn count_duplicate(&self, series: &Series, reason: DropReason) {
+        if let (DropReason::Replayed, DatagramSource::Channel(channel), Some(transport)) =
+            (reason, series.from, &self.transport)
+        {
+            transport.paths().count_channel_duplicate(&series.peer.key, channel);
+        }
+    }
+
     /// Decrypts a transport message. Returns the inner packet's length without padding, or 0 if there is nothing to deliver.
     fn open_one(&self, datagram: &mut [u8], series: &mut Series) -> Result<usize, DropReason> {
-        let padded = series.session.open(datagram)?;
+        let opened = series.session.open(datagram);
+        let padded = opened.inspect_err(|reason| self.count_duplicate(series, *reason))?;
         series.bytes += datagram.len();
         series.datagrams = series.datagrams.saturating_add(1);
         if padded == 0 {
@@ -309,7 +333,7 @@ impl Plane {
         let Some(series) = series.filter(|series| series.datagrams > 0) else { return };
         let Series { session, peer, from, bytes, datagrams, has_data, refusals, .. } = series;
         peer.received_bytes.fetch_add(bytes as u64, Relaxed);
-        self.roam_peer(&peer, from, datagrams);
+        self.roam_peer(&peer, from, datagrams, has_data);
         if peer.channel.record_received(&session, has_data, now_ms) && peer.has_staged() {
             let _ = self.commands.send(Command::Staged(peer.id));
         }
@@ -319,13 +343,27 @@ impl Plane {
     }
 
     /// Roaming: directs replies to the source of this peer's datagrams.
-    pub(super) fn roam_peer(&self, peer: &PeerState, from: DatagramSource, datagrams: u32) {
+    pub(super) fn roam_peer(
+        &self,
+        peer: &PeerState,
+        from: DatagramSource,
+        datagrams: u32,
+        has_data: bool,
+    ) {
         let is_routed = |at| {
             let transport = self.transport.as_ref();
             transport.is_some_and(|it| it.record_direct_packets(&peer.key, at, datagrams))
         };
         peer.destination_set(match from {
             DatagramSource::Relay(_) => Destination::Routed,
+            DatagramSource::Channel(channel) => {
+                let received = Received { channel, datagrams, has_data };
+                let transport = self.transport.as_ref();
+                if !transport.is_some_and(|it| it.record_channel_packets(&peer.key, received)) {
+                    return;
+                }
+                Destination::Routed
+            }
             DatagramSource::Address(at) if is_routed(at) => Destination::Routed,
             DatagramSource::Address(at) => Destination::Address(at),
         });

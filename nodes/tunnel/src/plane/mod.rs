@@ -398,13 +398,22 @@ impl Plane {
         if via == SendVia::Nowhere {
             self.drops.add(DropReason::NoEndpoint, datagrams.len().div_ceil(segment_size.max(1)));
         }
-        if let (SendVia::Relay | SendVia::Both(_), Some(transport)) = (via, &self.transport) {
+        let takes_tcp = matches!(via, SendVia::Relay | SendVia::Both(_) | SendVia::BothRelays(_));
+        if let Some(transport) = self.transport.as_ref().filter(|_| takes_tcp) {
             for datagram in datagrams.chunks(segment_size.max(1)) {
                 transport.send_to_relay(peer.key, datagram);
             }
         }
-        if let SendVia::Direct(at) | SendVia::Both(at) = via {
-            self.send_to(peer, at, datagrams, segment_size);
+        match via {
+            SendVia::Direct(at) | SendVia::Both(at) => {
+                self.send_to(peer, at, datagrams, segment_size)
+            }
+            SendVia::UdpRelay(to) | SendVia::BothRelays(to) => {
+                let mut datagrams = datagrams.to_vec();
+                datagrams.chunks_mut(segment_size.max(1)).for_each(|it| to.channel.insert_into(it));
+                self.send_to(peer, to.at, &datagrams, segment_size);
+            }
+            SendVia::Relay | SendVia::Nowhere => {}
         }
     }
 

@@ -119,15 +119,18 @@ impl Add {
         match global.output {
             Format::Name => lines([created.key.clone()]),
             Format::Json | Format::Yaml => document(global.output, &created.json),
-            Format::Table | Format::Wide => print_setup(&request.name, setup),
+            Format::Table | Format::Wide => {
+                let endpoints = created.relay.iter().flat_map(|relay| relay.endpoints.clone());
+                print_setup(&request.name, &Vec::from_iter(endpoints).join(", "), setup)
+            }
         }
     }
 }
 
-fn print_setup(name: &str, setup: &RelaySetup) -> Result<(), Failure> {
+fn print_setup(name: &str, endpoints: &str, setup: &RelaySetup) -> Result<(), Failure> {
     print_message(&format!(
-        "added relay {name}. Its key is shown only once.\nOn its host, open UDP port {}, and run \
-         as root:\n",
+        "added relay {name} at {endpoints}. Its key is shown only once.\nOn its host, open UDP \
+         port {}, and run as root:\n",
         setup.udp_port
     ));
     lines(setup.configure.clone())?;

@@ -7,19 +7,23 @@
 //! ```
 //! `selector.rs` ranks the relays by their round trips. While a better relay than the one in use
 //! exists, this machine periodically dials it, and leaves the old one only after it is admitted.
-//! The controllers forward packets between machines at different relays.
+//! The controllers forward packets between machines at different relays. The connection also brings
+//! the tickets for UDP relays, which the tunnel prefers to it.
 
 mod older_relays;
 mod probe;
 mod ranking;
 mod selector;
+mod udp_relays;
 
 use bytes::{Bytes, BytesMut};
 use cvlan_base::id::NodeId;
 use cvlan_base::net::relay::{
-    DISCO_QUERY, Frame, KEEPALIVE_INTERVAL_MS, PACKET_MAX, PATH, PROTOCOL, compute_proof,
+    DISCO_QUERY, Frame, KEEPALIVE_INTERVAL_MS, PACKET_MAX, PATH, PROTOCOL, UDP_QUERY, compute_proof,
 };
-use cvlan_link::controller::{ConnectionAddrs, ControllerClient, ControllerUrl, Stream};
+use cvlan_link::controller::{
+    ConnectionAddrs, ControllerClient, ControllerError, ControllerUrl, Stream,
+};
 use cvlan_link::local::RelayRoundTrip;
 use cvlan_link::tls;
 use cvlan_system::interfaces::Interfaces;
@@ -33,6 +37,8 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::{Instant, sleep, timeout};
+pub(super) use udp_relays::udp_relay_state;
+use udp_relays::{OfferList, follow_offers};
 use uuid::Uuid;
 use x25519_dalek::{PublicKey, StaticSecret};
 
@@ -84,6 +90,13 @@ struct Connection {
     buffer: BytesMut,
 }
 
+/// Why no connection was made.
+enum NoRelay {
+    /// Each controller has responded that it runs with `--relay off`.
+    TurnedOff,
+    Failed(String),
+}
+
 /// Why a connection ended.
 enum Disconnect {
     /// The connection broke, or the relay asked to reconnect after a delay.
@@ -102,6 +115,7 @@ impl Connector {
         loop {
             let current = self.relays.borrow_and_update().clone();
             let Some(relays) = current else {
+                self.port.split().0.set_udp_relays(Vec::new());
                 if self.relays.changed().await.is_err() {
                     return std::future::pending().await;
                 }
@@ -112,7 +126,12 @@ impl Connector {
                 let _ = self.relays.changed().await;
                 continue;
             };
-            let mut next = dialler.connect_first(&selector.dial_order(&dialler.urls)).await;
+            let dialled = dialler.connect_first(&selector.dial_order(&dialler.urls)).await;
+            if matches!(dialled, Err(NoRelay::TurnedOff)) {
+                // No further list will arrive, not even to withdraw a removed relay.
+                self.port.split().0.set_udp_relays(Vec::new());
+            }
+            let mut next = dialled.ok();
             if let Some(connection) = &next {
                 selector.record_reconnection(connection.ends.own);
             }
@@ -151,9 +170,11 @@ impl Connector {
         inbox.servers_set(ends.controller.as_slice());
 
         let relays = &mut self.relays;
+        let (offers, lists) = OfferList::new();
         let traffic = async {
             tokio::select! {
-                disconnect = read(&mut reader, &mut buffer, inbox, &dialler.status_changed) => disconnect,
+                disconnect = read(&mut reader, &mut buffer, inbox, offers, &dialler.status_changed) => disconnect,
+                never = follow_offers(lists, inbox, dialler) => match never {},
                 why = write(writer, outgoing) => Disconnect::Broken { why, after: Duration::ZERO },
                 () = address_lost(ends.own) => {
                     let why = "this machine moved to another network".to_owned();
@@ -192,14 +213,14 @@ async fn forward_until_moved(
         let disconnect = tokio::select! {
             disconnect = &mut traffic => disconnect,
             connection = &mut dialling => match connection {
-                Some(connection) => return Disconnect::Moved(connection),
-                None => continue,
+                Ok(connection) => return Disconnect::Moved(connection),
+                Err(_) => continue,
             },
         };
         // The old relay closes its connection when it learns of the new one, which can be before
         // the new relay's welcome arrives.
         if matches!(disconnect, Disconnect::Broken { .. })
-            && let Ok(Some(connection)) = timeout(HANDOVER_TIMEOUT, dialling).await
+            && let Ok(Ok(connection)) = timeout(HANDOVER_TIMEOUT, dialling).await
         {
             return Disconnect::Moved(connection);
         }
@@ -249,23 +270,32 @@ impl Dialler {
     }
 
     /// Connects to the first of these relays that admits this machine.
-    async fn connect_first(&self, urls: &[ControllerUrl]) -> Option<Connection> {
+    async fn connect_first(&self, urls: &[ControllerUrl]) -> Result<Connection, NoRelay> {
+        let mut failure = NoRelay::TurnedOff;
         for url in urls {
             match self.connect(url).await {
-                Ok(connection) => return Some(connection),
-                Err(why) => tracing::debug!(%url, "relay: {why}"),
+                Ok(connection) => return Ok(connection),
+                Err(NoRelay::TurnedOff) => tracing::debug!(%url, "relay: it is turned off"),
+                Err(NoRelay::Failed(why)) => {
+                    tracing::debug!(%url, "relay: {why}");
+                    failure = NoRelay::Failed(why);
+                }
             }
         }
-        None
+        Err(failure)
     }
 
-    async fn connect(&self, url: &ControllerUrl) -> Result<Connection, String> {
-        let path = format!("{PATH}?{DISCO_QUERY}");
+    async fn connect(&self, url: &ControllerUrl) -> Result<Connection, NoRelay> {
+        let path = format!("{PATH}?{DISCO_QUERY}&{UDP_QUERY}");
         let upgraded = self.client.upgrade_at(url, &path, PROTOCOL).await;
-        let (stream, ends) = upgraded.map_err(|error| error.to_string())?;
+        let (stream, ends) = upgraded.map_err(|error| match error {
+            ControllerError::Problem { status: 404, .. } => NoRelay::TurnedOff,
+            error => NoRelay::Failed(error.to_string()),
+        })?;
         let mut connection = Connection { url: url.clone(), stream, ends, buffer: BytesMut::new() };
         let welcomed = timeout(HANDSHAKE_TIMEOUT, self.prove(&mut connection)).await;
-        welcomed.map_err(|_| "the handshake timed out".to_owned())??;
+        let timed_out = |_| Err("the handshake timed out".to_owned());
+        welcomed.unwrap_or_else(timed_out).map_err(NoRelay::Failed)?;
         Ok(connection)
     }
 
@@ -315,6 +345,7 @@ async fn read(
     reader: &mut ReadHalf<Stream>,
     buffer: &mut BytesMut,
     inbox: &RelayInbox,
+    mut offers: OfferList,
     status_changed: &Notify,
 ) -> Disconnect {
     let broken = |why: String| Disconnect::Broken { why, after: Duration::ZERO };
@@ -335,6 +366,8 @@ async fn read(
                     };
                 }
                 Ok(Some(Frame::KeepAlive)) => status_changed.notify_one(),
+                Ok(Some(Frame::UdpRelay(offer))) => offers.add(offer),
+                Ok(Some(Frame::UdpRelaysEnd)) => offers.finish(),
                 Ok(Some(_)) => return broken("received an unexpected frame".to_owned()),
                 Ok(None) => break,
                 Err(error) => return broken(error.to_string()),

@@ -146,8 +146,16 @@ fn totals(out: &mut MetricWriter, metrics: &Metrics, raft: &Status) {
     out.value("cvlan_connections_refused_total", metrics.connections_over_limit.load(Relaxed));
     out.value("cvlan_rate_limited_total", metrics.rate_limited.load(Relaxed));
     out.value("cvlan_changes_rolled_back_total", metrics.changes_expired.load(Relaxed));
-    out.value("cvlan_relay_bytes_total", metrics.relay.bytes.load(Relaxed));
-    out.value("cvlan_relay_dropped_total", metrics.relay.dropped.load(Relaxed));
+    let (tcp, udp) = (&metrics.relay, &metrics.udp_relay);
+    for (name, over_tcp, over_udp) in [
+        ("cvlan_relay_bytes_total", &tcp.bytes, &udp.bytes),
+        ("cvlan_relay_dropped_total", &tcp.dropped, &udp.failed),
+        ("cvlan_relay_throttled_total", &tcp.throttled, &udp.throttled),
+    ] {
+        out.value(name, over_tcp.load(Relaxed) + over_udp.load(Relaxed));
+    }
+    out.value("cvlan_relay_udp_bytes_total", udp.bytes.load(Relaxed));
+    out.value("cvlan_relay_udp_pairs", udp.pairs.load(Relaxed));
 }
 
 fn requests(out: &mut MetricWriter, metrics: &Metrics) {

@@ -146,11 +146,17 @@ metrics! {
     counter "cvlan_registrations_refused_total" ["code"]
         "Refused registrations, by error code. `cvlanctl node refusals` lists them.";
     counter "cvlan_relay_bytes_total" []
-        "Bytes forwarded by the relay.";
+        "Bytes forwarded by the relay, over TCP and UDP.";
     gauge "cvlan_relay_clients" []
         "Machines connected to the relay.";
     counter "cvlan_relay_dropped_total" []
         "Packets that the relay dropped because the receiver was too slow.";
+    counter "cvlan_relay_throttled_total" []
+        "Reads that `--relay-rate-limit` delayed over TCP, and datagrams that it dropped over UDP.";
+    counter "cvlan_relay_udp_bytes_total" []
+        "The part of `cvlan_relay_bytes_total` that was forwarded over UDP.";
+    gauge "cvlan_relay_udp_pairs" []
+        "Pairs of machines that have a channel at this controller's UDP relay.";
     gauge "cvlan_rollout_state" ["tenant" "state"]
         "1 for the state of the tenant's newest rollout: `running`, `completed`, `failed` or `cancelled`.";
     gauge "cvlan_sink_failing" ["number" "sink"]

@@ -158,6 +158,7 @@ pub struct Metrics {
     /// Requests rejected by a rate limit.
     pub rate_limited: AtomicU64,
     pub relay: Arc<cvlan_relay::Counters>,
+    pub udp_relay: Arc<cvlan_relay::udp::UdpCounters>,
     /// Unconfirmed changes that this member rolled back as the leader.
     pub changes_expired: AtomicU64,
     /// Rejected registrations, by error code.

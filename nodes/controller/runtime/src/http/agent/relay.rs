@@ -22,8 +22,11 @@ use axum::Extension;
 use axum::extract::{Request, State};
 use axum::response::Response;
 use bytes::{Bytes, BytesMut};
+use cvlan_core::id::NodeId;
 use cvlan_core::net::disco;
-use cvlan_core::net::relay::{DISCO_QUERY, Frame, IDLE_TIMEOUT_MS, PROTOCOL, verify_proof};
+use cvlan_core::net::relay::{
+    DISCO_QUERY, Frame, IDLE_TIMEOUT_MS, PROTOCOL, UDP_QUERY, verify_proof,
+};
 use cvlan_relay::{ClientMessage, Framing, Identity, Liveness, Relay, RelayMessage};
 use hyper::upgrade::OnUpgrade;
 use std::io;
@@ -46,9 +49,18 @@ const RECONNECT_AFTER_MS: u32 = 500;
 
 static AUTH_PERMITS: Semaphore = Semaphore::const_new(AUTH_CONCURRENCY);
 
-struct AgentFraming {
+/// What an agent's query announces.
+#[derive(Clone, Copy)]
+struct Features {
     /// Older agents would count disco messages as malformed packets.
     speaks_disco: bool,
+    uses_udp_relays: bool,
+}
+
+struct AgentFraming {
+    app: Arc<App>,
+    node: NodeId,
+    features: Features,
 }
 
 impl Framing for AgentFraming {
@@ -65,7 +77,7 @@ impl Framing for AgentFraming {
         let frame = match message {
             RelayMessage::Welcome => Frame::Welcome,
             RelayMessage::Packet { packet, .. }
-                if !self.speaks_disco && packet.starts_with(disco::MAGIC) =>
+                if !self.features.speaks_disco && packet.starts_with(disco::MAGIC) =>
             {
                 return;
             }
@@ -79,7 +91,16 @@ impl Framing for AgentFraming {
                 )
             }
             RelayMessage::KeepAlive => Frame::KeepAlive,
-            RelayMessage::Pong(_) => return,
+            RelayMessage::UdpRelays if self.features.uses_udp_relays => {
+                let offers = self.app.relay.udp_offers(self.node);
+                // A complete list has at least this controller. An empty one would end the machine's channels.
+                if offers.is_empty() {
+                    return;
+                }
+                offers.into_iter().for_each(|offer| Frame::UdpRelay(offer).encode(out));
+                Frame::UdpRelaysEnd
+            }
+            RelayMessage::UdpRelays | RelayMessage::Pong(_) => return,
         };
         frame.encode(out);
     }
@@ -100,11 +121,12 @@ pub async fn upgrade(
     require_upgrade(request.headers(), PROTOCOL)?;
 
     let query = request.uri().query().unwrap_or_default();
-    let framing = AgentFraming { speaks_disco: query.split('&').any(|name| name == DISCO_QUERY) };
+    let has = |feature| query.split('&').any(|name| name == feature);
+    let features = Features { speaks_disco: has(DISCO_QUERY), uses_udp_relays: has(UDP_QUERY) };
     let older = OlderAgent::detect(request.headers());
     let upgrading = hyper::upgrade::on(&mut request);
     spawn(async move {
-        if let Err(error) = serve(&app, &relay, framing, older, upgrading).await {
+        if let Err(error) = serve(&app, &relay, features, older, upgrading).await {
             tracing::debug!(address = %client.address, %error, "relay connection ended");
         }
     });
@@ -112,9 +134,9 @@ pub async fn upgrade(
 }
 
 async fn serve(
-    app: &App,
+    app: &Arc<App>,
     relay: &Arc<Relay>,
-    framing: AgentFraming,
+    features: Features,
     older: Option<OlderAgent>,
     upgrading: OnUpgrade,
 ) -> io::Result<()> {
@@ -125,6 +147,7 @@ async fn serve(
         timeout(AUTH_TIMEOUT, authenticate(app, &mut io, &mut buffer)).await??
     };
 
+    let framing = AgentFraming { app: app.clone(), node: identity.node, features };
     let draining = app.lifecycle.draining.subscribe();
     let connection = cvlan_relay::serve(relay, identity, Box::new(framing), io, buffer, draining);
     let connection = std::pin::pin!(connection);

@@ -9,6 +9,7 @@ mod links;
 pub mod older_agents;
 pub mod socket;
 pub mod status;
+pub mod udp;
 
 use crate::http::drained;
 use crate::service::App;
@@ -17,7 +18,7 @@ use cvlan_core::net::relay::Key;
 use cvlan_core::state::State;
 use cvlan_core::sync::network_map::node_view;
 use cvlan_relay::mesh::publish_status;
-use cvlan_relay::{Controller, Identity, OwnMember, Relay};
+use cvlan_relay::{Controller, Identity, OwnMember, RateLimit, Relay};
 use links::LinkTasks;
 use std::io;
 use std::sync::Arc;
@@ -44,13 +45,13 @@ impl Controller for App {
 }
 
 /// `location` is the controller's `--location`, or empty.
-pub fn create(app: &Arc<App>, location: &str) -> Arc<Relay> {
+pub fn create(app: &Arc<App>, location: &str, limit: RateLimit) -> Arc<Relay> {
     let own = OwnMember {
         id: app.member.0,
         process: app.streams.process_id(),
         location: location.to_owned(),
     };
-    let relay = Relay::new(own, app.clone(), app.metrics.relay.clone());
+    let relay = Relay::new(own, app.clone(), app.metrics.relay.clone(), limit);
     app.relay.attach(&relay);
     relay
 }
@@ -71,11 +72,13 @@ pub async fn run_maintenance(app: Arc<App>, relay: Arc<Relay>) {
     let mut draining = app.lifecycle.draining.subscribe();
     let mut links = LinkTasks::default();
     let mut watching = std::pin::pin!(publish_status(&relay, || status::decide(&app, &relay)));
+    let mut offering = std::pin::pin!(udp::maintain(&app, &relay));
     loop {
         links.reconcile(&app, &relay);
         tokio::select! {
             changed = applied.changed() => if changed.is_err() { return },
             () = &mut watching => return,
+            never = &mut offering => match never {},
             () = drained(&mut draining) => return,
         }
         sleep(RECHECK_DELAY).await;

@@ -17,9 +17,9 @@ use tokio::time::timeout;
 
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 
-const THROTTLED_REMEDY: &str = "a superadmin can raise the controllers' --relay-rate-limit \
-    (CVLAN_RELAY_RATE_LIMIT, in Mbit/s; 0 is no limit), or add a stand-alone relay for machines \
-    with `cvlanctl cluster relay add`";
+const THROTTLED_REMEDY: &str = "raise CVLAN_RELAY_RATE_LIMIT on that relay's host (a controller's \
+    --relay-rate-limit; in Mbit/s, 0 is no limit), or add a stand-alone relay without a limit: \
+    `cvlanctl cluster relay add`";
 
 /// What is known about one end of the pair.
 #[derive(Default)]

@@ -89,7 +89,7 @@ fn explain(relay: &StandaloneRelay, code: &str, machines: &str) -> String {
         ),
         FULL => format!("it has no capacity left for {machines}; add another relay"),
         _ => format!(
-            "it does not respond to {machines}; check that `cvlan-api relay` runs, and that the \
+            "it does not respond to {machines}; check that `cvlan-api relay` runs, that its name resolves, and that the \
              firewalls at both ends allow UDP to {}",
             relay.endpoints.join(", ")
         ),

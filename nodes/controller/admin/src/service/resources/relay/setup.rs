@@ -20,7 +20,8 @@ pub(super) fn commands(key: &str, endpoints: &[String]) -> RelaySetup {
     let user = if port < 1024 { " --user 0 --cap-drop ALL --cap-add NET_BIND_SERVICE" } else { "" };
     RelaySetup {
         configure,
-        start_package: "systemctl enable --now cvlan-relay".to_owned(),
+        // A relay that is already running has to read its new key.
+        start_package: "systemctl enable cvlan-relay && systemctl restart cvlan-relay".to_owned(),
         start_container: format!(
             "docker run -d --name cvlan-relay --restart always --network host{user} --env-file \
              {ENV_FILE} cvlan-controller cvlan-api relay"
@@ -40,7 +41,7 @@ mod tests {
             ("[2001:db8::1]:3478", 3478, true, false),
             ("a:443", 443, true, true),
         ] {
-            let setup = commands("cvr_x", &[endpoint.to_owned(), "b:9".to_owned()]);
+            let setup = commands("cvu_x", &[endpoint.to_owned(), "b:9".to_owned()]);
             assert_eq!(setup.udp_port, port);
             let listen = format!("CVLAN_RELAY_LISTEN=[::]:{port}'");
             assert_eq!(setup.configure.concat().contains(&listen), has_listen_line);

@@ -1,15 +1,20 @@
 //! A simulated internet on virtual time for testing path selection: two machines behind NAT
-//! routers, and a relay with STUN.
+//! routers, a TCP relay with STUN, and any number of UDP relays.
 //!
 //! The first machine sends a packet at each interval, and the second one replies.
 
+mod udp_relay;
+
 use crate::PublicKey;
-use crate::datagram::{DatagramKind, MessageTarget, OutgoingMessage, SendVia};
+use crate::datagram::{DatagramKind, MessageTarget, OutgoingMessage, RelayChannel, SendVia};
+use crate::peer_path::Received;
 use crate::peer_paths::PeerPaths;
 use cvlan_base::net::stun;
+use cvlan_base::net::udp_relay::Channel;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
+pub use udp_relay::LabRelay;
 
 pub const MS: Duration = Duration::from_millis(1);
 pub const S: Duration = Duration::from_secs(1);
@@ -131,6 +136,7 @@ pub struct Lab {
     pub path_mtu: usize,
     /// The relay is up.
     pub relay: bool,
+    pub udp_relays: Vec<LabRelay>,
     /// One-way latency between the relays of the two machines.
     pub mesh: Duration,
     pub interval: Option<Duration>,
@@ -181,6 +187,7 @@ impl Lab {
             drops_wireguard: false,
             path_mtu: usize::MAX,
             relay: true,
+            udp_relays: Vec::new(),
             mesh: Duration::ZERO,
             interval: Some(100 * MS),
             due: now,
@@ -271,6 +278,11 @@ impl Lab {
         self.sent.iter().filter(|(sent, response)| response.is_none() && old(*sent)).count()
     }
 
+    /// Gives a machine's flows new ports, as a restarted NAT router does.
+    pub fn restart_router(&mut self, n: usize) {
+        self.machines[n].flows.clear();
+    }
+
     fn data_send(&mut self, n: usize, number: usize) {
         let mut packet = vec![4, 0, 0, 0];
         packet.extend_from_slice(&(number as u64).to_be_bytes());
@@ -284,6 +296,12 @@ impl Lab {
             SendVia::Both(at) => {
                 self.udp_send(n, at, packet.clone());
                 self.relay_send(n, packet);
+            }
+            via @ (SendVia::UdpRelay(to) | SendVia::BothRelays(to)) => {
+                self.udp_send(n, to.at, to.address(packet.clone()).1);
+                if via == SendVia::BothRelays(to) {
+                    self.relay_send(n, packet);
+                }
             }
             SendVia::Nowhere => {}
         }
@@ -326,7 +344,9 @@ impl Lab {
                 self.event(LAN, Event::Udp { from: local, to, packet });
             }
         } else if let Some(from) = self.machines[n].translate_outbound(to, self.now) {
-            if to != relay_at() {
+            if let Some(relay) = self.udp_relays.iter().find(|relay| relay.at == to) {
+                self.event(relay.one_way, Event::Udp { from, to, packet });
+            } else if to != relay_at() {
                 self.event(ONE_WAY, Event::Udp { from, to, packet });
             } else if self.relay {
                 let response = stun::encode_response(stun::parse_request(&packet).unwrap(), from);
@@ -337,8 +357,11 @@ impl Lab {
 
     fn arrive(&mut self, event: Event) {
         match event {
-            Event::Udp { from, to, packet } => {
-                let between = from != relay_at();
+            Event::Udp { from, to, packet } if self.is_udp_relay(to) => {
+                self.arrive_at_relay(from, to, &packet);
+            }
+            Event::Udp { from, to, mut packet } => {
+                let between = from != relay_at() && !self.is_udp_relay(from);
                 let dropped = self.drops_wireguard && !packet.starts_with(b"CVP1");
                 if between && (self.drops_direct || dropped || packet.len() > self.path_mtu) {
                     return;
@@ -349,6 +372,9 @@ impl Lab {
                         || machine.wan == to.ip() && machine.allows_inbound(from, to.port(), now)
                 };
                 let Some(n) = self.machines.iter_mut().position(is_destination) else { return };
+                if let Some(channel) = Channel::take_from(&mut packet) {
+                    return self.arrive_on_channel(n, RelayChannel { at: from, channel }, &packet);
+                }
                 match self.machines[n].paths.receive_message(&packet, from, now) {
                     Some(responses) => self.send_messages(n, responses),
                     None => {
@@ -370,6 +396,16 @@ impl Lab {
                 }
             }
         }
+    }
+
+    fn arrive_on_channel(&mut self, n: usize, channel: RelayChannel, packet: &[u8]) {
+        let paths = &mut self.machines[n].paths;
+        if let Some(responses) = paths.receive_channel_message(packet, channel, self.now) {
+            return self.send_messages(n, responses);
+        }
+        let received = Received { channel, datagrams: 1, has_data: true };
+        paths.record_channel_packets(&key(1 - n), received, self.now);
+        self.data_arrived(n, packet);
     }
 
     fn data_arrived(&mut self, n: usize, packet: &[u8]) {
