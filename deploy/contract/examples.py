@@ -185,7 +185,7 @@ def delete_all(resources: Resources) -> None:
     api = resources.tenant
     api.call("policySet", {"rules": [], "routers": "separate"})
     resources.owner.call("ownNodeDelete")
-    for noun in ("zone", "name", "domain", "route", "node", "group", "token", "trust", "webhook", "gateway", "vrouter"):
+    for noun in ("zone", "name", "domain", "route", "node", "group", "token", "trust", "webhook", "gateway", "vrouter", "relay"):
         api.call(f"{noun}Delete")
     api.with_path(node=resources.machine).call("nodeDelete")
     api.call("cvlanDelete")
@@ -203,9 +203,6 @@ def change_cluster(admin: Client, programs: Programs) -> None:
     until("the second controller leads", lambda: admin.send("leaderTransfer", {"to": "second"}).ok)
     until("the first controller leads", lambda: admin.send("leaderTransfer", {"to": "1"}).ok)
     second.call("memberDelete")
-    admin.call("relayCreate", {"name": "spare", "endpoints": ["192.0.2.2"]})
-    admin.with_path(relay="spare").call("relayGet")
-    admin.with_path(relay="spare").call("relayDelete")
     admin.call("clusterReadmit", {"all": True})
     # The open connection outlives the certificate that it was verified with.
     admin.call("caRotate")

@@ -112,6 +112,7 @@ def create_resources(admin: Client, programs: Programs, name: str) -> Resources:
         trust=api.call("trustCreate", trust)["id"],
         webhook=api.call("webhookCreate", {"name": "chat", "url": "https://localhost/hook", "types": ["node.faulty"]})["id"],
         vrouter=api.call("vrouterCreate", {"name": name})["vrouter"]["id"],
+        relay=api.call("relayCreate", {"name": name, "endpoints": [f"{name}.localhost"]})["relay"]["id"],
         member="1",
         level="0",
         tile="000.p/1",

@@ -240,7 +240,7 @@ impl Noun for RelayCommand {
     fn random(rng: &mut Rng, state: &State, _: &TenantState) -> Option<Self> {
         // Rarely, because the other nouns have more cases to cover. A copy of the generator keeps their draws.
         let rng = &mut Rng(rng.0 ^ 0x72_656c_6179);
-        if !rng.one_in(6) {
+        if state.system.feature_level < crate::event::LEVEL_12 || !rng.one_in(6) {
             return None;
         }
         let name = format!("r{}", rng.below(3));

@@ -12,7 +12,7 @@ async fn the_key_is_shown_once_and_survives_a_key_rotation_and_a_restart() {
     let request = json!({"name": "fra", "endpoints": ["192.0.2.1:8444"]});
     let added = admin.post("/cluster/relays", request).await.expect(201).json();
     let key = added["key"].as_str().unwrap();
-    for path in ["/cluster", "/cluster/relays/fra", "/events?noun=relay"] {
+    for path in ["/cluster", "/cluster/relays/fra", "/log/events?noun=relay"] {
         let text = admin.get(path).await.expect(200).text;
         assert!(text.contains("192.0.2.1:8444") && !text.contains(key), "{path}: {text}");
     }
