@@ -7,8 +7,9 @@ use cvlan_base::net::relay::BODY_MAX;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-/// Maximum bytes queued for one client; further packets are dropped.
-const QUEUE_MAX: usize = 256 << 10;
+/// Maximum bytes queued for one client; further packets are dropped. The queue has to absorb a burst while
+/// that client's connection is in slow start, because one loss slows a transfer down for many seconds.
+const QUEUE_MAX: usize = 1 << 20;
 /// Further bytes for notices, such as a list of UDP relays.
 const NOTICES_MAX: usize = 16 << 10;
 
