@@ -215,7 +215,8 @@ fn machines_reach_each_other_while_controllers_do_not_in_soak() {
     let wan = Wan::new(3, &LINKS, 0);
     let dirs = CONTROLLERS.map(|_| tempfile::tempdir().unwrap());
     let (members, token) = cluster(&wan, &dirs);
-    let hosts = [0, 1, 2].map(|n| relayed_host(&wan, n, 10 + n, ALL_BUT_STUN));
+    // A UDP relay would bypass the links between the controllers.
+    let hosts = [0, 1, 2].map(|n| relayed_host(&wan, n, 10 + n, ALL_UDP));
     let machines = [0, 1, 2].map(|n| Machine::start(&hosts[n], &format!("m{n}"), &token));
     members[0].wait_for_nodes(3);
     let addresses = [0, 1, 2].map(|n| members[0].address(&format!("m{n}")));

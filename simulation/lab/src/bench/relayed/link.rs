@@ -61,7 +61,7 @@ impl Link {
         let mut link = Self { is_stopped: Arc::default(), threads: Vec::new() };
         for (seed, from, to) in [(1, first.clone(), second.clone()), (2, second, first)] {
             let is_stopped = link.is_stopped.clone();
-            let loss = (kind == Kind::Lossy).then(|| Rng(seed));
+            let loss = (kind == Kind::Lossy).then_some(Rng(seed));
             let run = move || forward(from.as_fd(), to.as_fd(), loss, &is_stopped);
             link.threads.push(Builder::new().name("link".to_owned()).spawn(run)?);
         }
