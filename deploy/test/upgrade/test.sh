@@ -3,13 +3,13 @@
 set -euo pipefail
 programs=$(realpath "${1:?the directory of the programs, such as target/debug}")
 shift
-archives=$(realpath -m "${CVLAN_RELEASES:-$(dirname "$0")/../../../../shared/compat}")
+[ -z "${CVLAN_RELEASES-}" ] || CVLAN_RELEASES=$(realpath -m "$CVLAN_RELEASES")
 vpp=${VPP_BIN:+$(realpath -es "$VPP_BIN")}
 cd "$(dirname "$0")/../../.."
 . deploy/test/lib.sh
+. deploy/test/upgrade/releases.sh
 here=$PWD/deploy/test/upgrade
 
-declare -A COMMITS=([0.1.0]=1da2614 [0.2.0-level-7]=6d95298 [0.2.0]=aa684d7 [0.3.0]=2ed55e4 [0.4.0]=4187915 [0.5.0]=7d9a386)
 ISOLATE=(unshare --net --mount --pid --fork --kill-child --mount-proc)
 failures=0
 
@@ -55,8 +55,23 @@ run_case() { # NAME RELEASE
   rm -rf "$directory"
 }
 
-[ $# != 0 ] || check_coverage
-[ -d "$archives" ] || skip_campaign "the released programs in $archives, or in CVLAN_RELEASES"
+# Prints the releases that cases name, in their line "# From:" or in their commands.
+releases_of() { # CASE…
+  local name
+  for name in "$@"; do sed '/^# From: /!{/^ *#/d}' "$here/cases/$(basename "$name" .sh).sh"; done |
+    tr -cs '[:alnum:].-' '\n' | { grep -Fxf <(all_releases) || true; } | sort -uV
+}
+
+[ $# != 0 ] || { check_coverage; set -- "$here"/cases/*.sh; }
+needed=$(releases_of "$@")
+missing=
+for release in $needed; do [ -e "$(archive_of "$release")" ] || missing+=" $release"; done
+if [ -n "$missing" ]; then
+  remedy="released programs in $ARCHIVES; build them with: deploy/test/upgrade/build.sh$missing"
+  # A caller who names the directory expects the campaign to run.
+  [ -z "${CVLAN_RELEASES-}" ] || { report_failure "the upgrade test needs $remedy"; exit 1; }
+  skip_campaign "$remedy"
+fi
 [ "$(uname -m)" = x86_64 ] || skip_campaign "x86-64, like the released programs"
 "${ISOLATE[@]}" true 2>/dev/null || skip_campaign "root, to create namespaces"
 
@@ -66,12 +81,11 @@ mkdir -p "$work"/releases/{new,share/cvlan/install}
 cp "$programs"/{cvlan-api,cvlanctl,cvland,cvlan-ctrl,cvlancli,vrouterd,vrouterctl} "$work/releases/new"
 # `setup` ends with an install command, whose script a controller finds relative to its program.
 cp deploy/package/machine.sh "$work/releases/share/cvlan/install"
-for release in "${!COMMITS[@]}"; do
+for release in $needed; do
   mkdir "$work/releases/$release"
-  zstd -dc --long=27 "$archives/programs-${COMMITS[$release]}.tar.zst" | tar -x -C "$work/releases/$release"
+  zstd -dc --long=27 "$(archive_of "$release")" | tar -x -C "$work/releases/$release"
 done
 
-[ $# != 0 ] || set -- "$here"/cases/*.sh
 for name in "$@"; do
   name=$(basename "$name" .sh)
   releases=$(sed -n 's/^# From: //p' "$here/cases/$name.sh")
