@@ -129,7 +129,7 @@ fn every_page_is_in_the_index_and_every_link_resolves() {
             problems.push(format!("the index lacks {}", page.display()));
         }
     }
-    let outside = ["README.md", "CHANGELOG.md", "proto/FORMATS.md"];
+    let outside = ["README.md", "CHANGELOG.md", "SECURITY.md", "proto/FORMATS.md"];
     for source in pages.into_iter().chain(outside.map(|it| root().join(it))) {
         for Link { page, anchor } in links_of(&source) {
             if !page.exists() || !(anchor.is_empty() || anchors_of(&page).contains(&anchor)) {
