@@ -24,6 +24,7 @@ mod import;
 mod name_completion;
 mod nouns;
 mod output;
+mod short_help;
 mod similar_name;
 
 use api::client::Client;
@@ -59,7 +60,7 @@ Exit status: 0 success, 1 failure, 2 usage error.";
 
 const VERSION: &str = cvlan_version::version!();
 
-/// Manage CVLAN from the command line: tenants, networks, machines, users and the log
+/// Manage CVLAN: its networks, machines, users and access rules
 #[derive(Args)]
 #[command(version = VERSION, after_help = EXAMPLES, max_term_width = 120)]
 struct Cli {
@@ -95,7 +96,7 @@ enum Command {
     /// Choose the controller and the tenant that commands use
     #[command(subcommand)]
     Context(commands::context::Verb),
-    /// Show a summary of the controller and its log
+    /// Show whether all is well, and what needs attention
     Status,
     /// Manage the controllers of the cluster
     #[command(subcommand)]
@@ -243,7 +244,8 @@ fn main() -> ExitCode {
     complete::set_find_names(name_completion::find);
     // Exits if the shell is requesting completions.
     CompleteEnv::with_factory(Cli::command).bin("cvlanctl").complete();
-    let Cli { global, command } = cvlan_link::settings::parse();
+    let definition = cvlan_help::shorten(Cli::command(), short_help::PAGES);
+    let Cli { global, command } = cvlan_link::settings::parse_with(definition);
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => return report_result(&global, Err(error.into())),

@@ -15,6 +15,7 @@ use cvlan_controller::process::start::{Options, Running, StartError, StopReason,
 use cvlan_core::rejection::with_causes;
 use cvlan_core::released_text::{BANNER_LOGIN, BANNER_METRICS, BANNER_SUPERADMIN};
 use cvlan_core::version;
+use cvlan_help::Page;
 use cvlan_runtime::base::recent_log::RecentLog;
 use cvlan_runtime::base::single_line::SingleLine;
 use cvlan_runtime::cluster::runtime_error::RuntimeError;
@@ -74,6 +75,21 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 use mimalloc as _;
 
 const VERSION: &str = cvlan_version::version!();
+
+const SHORT_HELP: &[Page] = &[
+    Page {
+        path: "",
+        commands: "setup restore recovery-key admin config ready relay rebuild log",
+        options: "config data-dir",
+        notes: "\
+Examples:
+  sudo cvlan-api setup ctl.example.net   set up a controller as a service
+  cvlan-api                              try it out, with data in ./cvlan-data
+
+`cvlanctl` manages the running network. The settings of the service are in /etc/cvlan/api.env.",
+    },
+    Page { path: "setup", options: "gateway no-gateway ipv4 node-listen backup-dir", ..Page::ALL },
+];
 
 /// The CVLAN controller. Without arguments, it runs a single-member cluster in ./cvlan-data with
 /// all features enabled.
@@ -248,7 +264,8 @@ fn main() -> ExitCode {
     if std::env::args_os().nth(1).is_some_and(|first| first == "relay") {
         return standalone_relay::main();
     }
-    let matches = Cli::command().mut_args(ignore_empty_env).get_matches();
+    let command = cvlan_help::shorten(Cli::command(), SHORT_HELP);
+    let matches = command.mut_args(ignore_empty_env).get_matches();
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     let print_error = |error: anyhow::Error| eprintln!("cvlan-api: {}", with_causes(&*error));
     let host_result = match &cli.command {

@@ -13,8 +13,13 @@ use std::str::FromStr;
 /// Parses flags and variables. An empty variable counts as unset. Values with a Windows line ending
 /// and paths that need shell expansion are rejected, because both would name the wrong directory.
 pub fn parse<P: Parser>() -> P {
+    parse_with(P::command())
+}
+
+/// Like [`parse`], with an adjusted definition of `P`.
+pub fn parse_with<P: Parser>(command: Command) -> P {
     let read = |name: &OsStr| Some(std::env::var_os(name)?.to_string_lossy().into_owned());
-    let mut command = without_empty(P::command(), &read);
+    let mut command = without_empty(command, &read);
     if let Some(program) = std::env::args_os().next() {
         let program = std::path::Path::new(&program).file_name().unwrap_or_default();
         command.set_bin_name(program.to_string_lossy());

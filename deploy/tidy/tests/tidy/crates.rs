@@ -5,7 +5,7 @@ use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The crates that each crate may import, besides proto and version.
-const MAY_IMPORT: [(&str, &[&str]); 32] = [
+const MAY_IMPORT: [(&str, &[&str]); 33] = [
     ("cvlan-features", &[]),
     ("cvlan-proto", &[]),
     ("cvlan-version", &[]),
@@ -51,6 +51,7 @@ const MAY_IMPORT: [(&str, &[&str]); 32] = [
             "cvlan-admin",
             "cvlan-core",
             "cvlan-describe",
+            "cvlan-help",
             "cvlan-notify",
             "cvlan-operations",
             "cvlan-projections",
@@ -61,6 +62,7 @@ const MAY_IMPORT: [(&str, &[&str]); 32] = [
     ),
     ("cvlan-tidy", &[]),
     ("cvlan-apps", &["cvlan-core"]),
+    ("cvlan-help", &[]),
     ("cvlan-notify", &[]),
     ("cvlan-link", &["cvlan-base", "cvlan-notify", "cvlan-system"]),
     ("cvlan-relay", &["cvlan-base"]),
@@ -73,6 +75,7 @@ const MAY_IMPORT: [(&str, &[&str]); 32] = [
         &[
             "cvlan-base",
             "cvlan-dns",
+            "cvlan-help",
             "cvlan-link",
             "cvlan-tunnel",
             "cvlan-tunnel-state",
@@ -81,7 +84,14 @@ const MAY_IMPORT: [(&str, &[&str]); 32] = [
     ),
     (
         "cvlan-cli",
-        &["cvlan-core", "cvlan-operations", "cvlan-describe", "cvlan-import", "cvlan-link"],
+        &[
+            "cvlan-core",
+            "cvlan-operations",
+            "cvlan-describe",
+            "cvlan-help",
+            "cvlan-import",
+            "cvlan-link",
+        ],
     ),
     ("cvlan-testkit", &["cvlan-base"]),
     (

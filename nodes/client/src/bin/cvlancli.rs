@@ -12,12 +12,26 @@ use cvlan_client::tool::{
     Format, acme_hook, confirm, debug, down, exit, join, lock, nc, netcheck, peers, ping, set,
     settings, status, update, whois,
 };
+use cvlan_help::Page;
 use std::io::Write;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
 const VERSION: &str = cvlan_version::version!();
+
+const SHORT_HELP: &[Page] = &[
+    Page {
+        commands: "join status peers ping netcheck exit down up set ssh update leave support-bundle",
+        options: "output",
+        ..Page::ALL
+    },
+    Page {
+        path: "set",
+        options: "accept-routes accept-dns exit-lan-access trust-network offer-routes operator",
+        ..Page::ALL
+    },
+];
 
 /// Shows the state of this machine in its CVLAN, and helps to troubleshoot it.
 #[derive(Parser)]
@@ -258,7 +272,8 @@ pub(crate) fn main() -> ExitCode {
     version::set(VERSION);
     // Exits if the shell is requesting completions.
     CompleteEnv::with_factory(Cli::command).complete();
-    let cli: Cli = cvlan_link::settings::parse();
+    let cli: Cli =
+        cvlan_link::settings::parse_with(cvlan_help::shorten(Cli::command(), SHORT_HELP));
     if let Command::Update { run: true, package, .. } = &cli.command {
         return update::run_updater(package.as_deref());
     }

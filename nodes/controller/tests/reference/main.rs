@@ -9,6 +9,7 @@ mod openapi;
 mod roles;
 mod routes;
 mod settings;
+mod short_help;
 
 use std::path::{Path, PathBuf};
 
