@@ -154,10 +154,8 @@ impl Model {
 
     fn check_node(&mut self, before: &State, old: &Node, new: &Node) -> Result<(), String> {
         let role = old.owner.and_then(|id| before.users.get(&id)).map(|it| it.role);
-        require(
-            old.tags.is_empty() && role == Some(Role::Basic),
-            "changed a server, or a higher role's node",
-        )?;
+        require(role == Some(Role::Basic), "changed a node that no basic user owns")?;
+        require(old.tags.is_empty() || new.status == Status::Disabled, "gave access to a server")?;
         let identity =
             |it: &Node| (it.name.to_string(), it.tags.to_vec(), it.owner, it.ipv4, it.wg_key);
         require(identity(old) == identity(new), "changed what rules match")?;

@@ -9,7 +9,7 @@
 //! 6. A route that an administrator deleted never approves itself again (`routes.rs`).
 //! 7. Only an administrator gives a key an SSH login (`ssh.rs`).
 //! 8. A node or user is cut off exactly while one of its revocations is in force (`repeats.rs`).
-//! 9. A help desk changes only the standing of basic users and their personal machines, and undoes only its own revocations (`helpdesk.rs`).
+//! 9. A help desk changes only the standing of basic users and their machines, gives no access to a server, and undoes only its own revocations (`helpdesk.rs`).
 
 mod apps;
 mod claims;

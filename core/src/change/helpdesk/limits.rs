@@ -1,4 +1,6 @@
 //! The users and nodes on which the role `helpdesk` may act. The web UI asks the same checks before it shows a button.
+//!
+//! Taking access away needs only that the user, or the node's owner, has the role `basic`. Every other action also stops at servers.
 
 use crate::change::ssh_guard::source_user::ssh_rule_of_user;
 use crate::rejection::Rejection;
@@ -33,12 +35,18 @@ pub struct Limits<'a> {
 impl Limits<'_> {
     pub fn check_node(self, action: NodeAction, node: &Node) -> Result<(), Rejection> {
         let name = &node.name;
-        if let Some(cause) = self.server_trait(node) {
-            return refuse(format!("change {name}, which counts as a server because it {cause}"));
-        }
-        let owner = node.owner.and_then(|id| self.state.users.get(&id));
-        if owner.is_none_or(|it| it.role != Role::Basic) {
+        let Some(owner) = node.owner else {
+            return refuse(format!(
+                "change {name}, which counts as a server because it has no owner"
+            ));
+        };
+        if self.state.users.get(&owner).is_none_or(|it| it.role != Role::Basic) {
             return refuse(format!("change {name}, whose owner does not have the role basic"));
+        }
+        if let Some(cause) = self.server_trait(node).filter(|_| action != NodeAction::Disable) {
+            return refuse(format!(
+                "approve, enable or renew {name}, which counts as a server because it {cause}"
+            ));
         }
 
         let key = node.details.authorization();
@@ -62,14 +70,13 @@ impl Limits<'_> {
         if user.role != Role::Basic {
             return refuse(format!("change user {name}, who does not have the role basic"));
         }
-        // A server is cut off with its owner, who can also delete it.
+        // A server returns with its owner, who can also delete it.
         let server = self.tenant.nodes_owned_by(user.id).find(|it| self.server_trait(it).is_some());
         match (action, server) {
-            (UserAction::Logout, _) => Ok(()),
+            (UserAction::Disable | UserAction::Logout, _) | (UserAction::ResetTotp, None) => Ok(()),
             (_, Some(server)) => {
-                refuse(format!("change user {name}, who owns the server {}", server.name))
+                refuse(format!("enable or reset user {name}, who owns the server {}", server.name))
             }
-            (UserAction::Disable | UserAction::ResetTotp, None) => Ok(()),
             (UserAction::Enable, None) => {
                 check_own_revocations(name, &self.state.disablings_of(user))
             }
@@ -82,11 +89,8 @@ impl Limits<'_> {
         }
     }
 
-    /// Completes "it …"; `None` for a personal machine.
+    /// Completes "it …"; `None` for a personal machine. The node has an owner.
     fn server_trait(self, node: &Node) -> Option<&'static str> {
-        if node.owner.is_none() {
-            return Some("has no owner");
-        }
         if !node.tags.is_empty() {
             return Some("has tags");
         }

@@ -108,18 +108,42 @@ fn bulk(nodes: &[u128], request: Value) -> Command {
 }
 
 #[test]
-fn it_serves_only_basic_users_and_their_personal_machines() {
+fn it_serves_only_basic_users_and_their_machines() {
     for (preparation, expected) in [
         (set_user(BOB, false), Ok(())),
         (set_role(ANN, "readonly"), FORBIDDEN),
         (set_role(ANN, "helpdesk"), FORBIDDEN),
-        (update(LAPTOP, json!({"tags": ["db"]})), FORBIDDEN),
-        (route_via(LAPTOP, "192.168.1.0/24"), FORBIDDEN),
     ] {
         let mut w = given();
         check(&mut w, DESK, approve(LAPTOP), Ok(()));
         w.ok(preparation);
         for command in [expiry("renew"), set_laptop(false), password(ANN), set_user(ANN, false)] {
+            check(&mut w, DESK, command, expected);
+        }
+    }
+}
+
+#[test]
+fn it_cuts_off_a_server_of_a_basic_user_but_gives_no_access_to_it() {
+    let servers = [
+        update(LAPTOP, json!({"tags": ["db"]})),
+        route_via(LAPTOP, "192.168.1.0/24"),
+        route_via(LAPTOP, "0.0.0.0/0"),
+    ];
+    for preparation in servers {
+        let mut w = given();
+        check(&mut w, DESK, approve(LAPTOP), Ok(()));
+        w.ok(preparation);
+        set_ssh_rules(&mut w, &["shell as root from user:bob to any"]);
+        for (command, expected) in [
+            (expiry("renew"), FORBIDDEN),
+            (password(ANN), FORBIDDEN),
+            (set_laptop(false), Ok(())),
+            (bulk(&[LAPTOP], json!({"status": "disabled"})), Ok(())),
+            (set_laptop(true), FORBIDDEN),
+            (set_user(ANN, false), Ok(())),
+            (set_user(ANN, true), FORBIDDEN),
+        ] {
             check(&mut w, DESK, command, expected);
         }
     }

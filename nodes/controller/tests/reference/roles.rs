@@ -17,7 +17,7 @@ If you move a user from either of these roles to the other, that is therefore a 
 const PERMISSIONS: &str = "\
 ## Permissions
 
-The role `helpdesk` acts only on [basic users and their personal machines](../helpdesk.md#limits). The role `member` cannot
+The role `helpdesk` acts only on [basic users and their machines](../helpdesk.md#limits). The role `member` cannot
 [widen SSH access](ssh.md#who-may-widen-ssh-access).
 ";
 
