@@ -187,6 +187,41 @@ pub(crate) fn grants(
     Ok(found)
 }
 
+/// The time in which a user logged in with a password that another user had set. As for a [`Grant`], the user's own
+/// change does not end it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct KnownPassword {
+    pub user: Uuid,
+    /// From the reset to the next reset or link.
+    pub seqs: std::ops::Range<Seq>,
+}
+
+const KNOWN_PASSWORDS_SQL: &str = "SELECT id, seq, COALESCE((SELECT MIN(later.seq) FROM audit later \
+    WHERE later.id = audit.id AND later.seq > audit.seq AND later.kind IN ('password_changed', 'linked') \
+    AND (later.kind = 'linked' OR later.actor IS NULL OR later.actor <> later.id)), 0) FROM audit \
+    WHERE noun = 'user' AND kind = 'password_changed' AND id <> actor AND actor = ";
+
+/// Returns the newest `limit` passwords that an actor has set for other users.
+pub(crate) fn known_passwords(
+    db: &(impl SqlReader + ?Sized),
+    actor: Uuid,
+    limit: usize,
+) -> Result<Vec<KnownPassword>, Error> {
+    let mut sql = Sql { text: KNOWN_PASSWORDS_SQL.to_owned(), args: Vec::new() };
+    sql.arg(Value::Bytes(actor.as_bytes().to_vec()));
+    sql.push(" ORDER BY seq DESC LIMIT ");
+    sql.arg(Value::Int(int(limit as u64)));
+    let mut found = Vec::new();
+    db.for_each_row(&sql, &mut |row| {
+        let user = Uuid::from_bytes(row.epoch()?);
+        let start = Seq(row.number()?);
+        let end = Seq(Some(row.number()?).filter(|it| *it > 0).unwrap_or(u64::MAX));
+        found.push(KnownPassword { user, seqs: start..end });
+        Ok(true)
+    })?;
+    Ok(found)
+}
+
 /// Maximum number of a resource's updates that are searched for its name.
 const NAME_EVENTS_MAX: usize = 64;
 

@@ -130,6 +130,15 @@ impl Views {
         self.read(|db| audit::grants(db, actor, limit))
     }
 
+    /// The newest `limit` passwords that an actor has set for other users.
+    pub fn known_passwords(
+        &self,
+        actor: Uuid,
+        limit: usize,
+    ) -> Result<Vec<audit::KnownPassword>, Error> {
+        self.read(|db| audit::known_passwords(db, actor, limit))
+    }
+
     /// The events that may hold the last name of a resource before an event, newest first.
     pub fn name_events(&self, id: Uuid, before: Seq) -> Result<Vec<Seq>, Error> {
         self.read(|db| audit::name_events(db, id, before))

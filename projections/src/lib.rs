@@ -42,7 +42,7 @@ mod target;
 mod testing;
 mod writer;
 
-pub use audit::{AuditPage, AuditQuery, Creation, Grant};
+pub use audit::{AuditPage, AuditQuery, Creation, Grant, KnownPassword};
 pub use changes::ChangeFilter;
 pub use db::Views;
 pub use error::Error;

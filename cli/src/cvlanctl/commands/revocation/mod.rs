@@ -58,19 +58,27 @@ enum Tier {
     Credentials,
     Users,
     Nodes,
+    /// The user of the password may have added them, so no flag revokes them.
+    KnownPassword,
     Manual,
 }
 
 impl Tier {
-    const ALL: [Self; 4] = [Self::Credentials, Self::Users, Self::Nodes, Self::Manual];
+    const ALL: [Self; 5] =
+        [Self::Credentials, Self::Users, Self::Nodes, Self::KnownPassword, Self::Manual];
 
     fn of(item: &Consequence) -> Self {
         match item.remedy.as_str() {
             "delete" if item.kind != "user" && !item.through_user => Self::Credentials,
             "delete" => Self::Users,
             "disable" => Self::Nodes,
+            _ if item.effect == "password_known" => Self::KnownPassword,
             _ => Self::Manual,
         }
+    }
+
+    fn has_remedy(self) -> bool {
+        !matches!(self, Self::KnownPassword | Self::Manual)
     }
 
     /// Returns the list heading, the prompt, and the flag that confirms it.
@@ -83,6 +91,11 @@ impl Tier {
             Self::Nodes => {
                 ("added or rekeyed nodes that are still active", "disable them", "--cascade")
             }
+            Self::KnownPassword => (
+                "knew the password with which these were added; revoke each one that its user does not recognise",
+                "",
+                "",
+            ),
             Self::Manual => ("also made changes that may still grant access; review them", "", ""),
         }
     }
@@ -288,9 +301,9 @@ impl<'a> Creator<'a> {
         for tier in Tier::ALL {
             let items = select(list, scope, &[tier]);
             if !items.is_empty() {
-                self.show(tier, &items, tier != Tier::Manual);
+                self.show(tier, &items, tier.has_remedy());
             }
-            for item in items.into_iter().filter(|_| tier != Tier::Manual) {
+            for item in items.into_iter().filter(|_| tier.has_remedy()) {
                 *counts.entry((item.remedy.as_str(), counted_title(item))).or_default() += 1;
             }
         }
@@ -358,9 +371,9 @@ impl<'a> Creator<'a> {
             return Ok(true);
         }
         let (_, question, flag) = tier.prompt_texts();
-        let is_flagged = revoke.cascade && tier != Tier::Manual;
+        let is_flagged = revoke.cascade && tier.has_remedy();
         self.show(tier, items, is_flagged);
-        if is_flagged || tier == Tier::Manual {
+        if is_flagged || !tier.has_remedy() {
             return Ok(is_flagged);
         }
         let is_chosen = may_ask && is_interactive() && ask_yes_no(question)?;
@@ -472,7 +485,7 @@ async fn apply_remedy(client: &mut Client, item: &Consequence) -> Result<(), Fai
 
 fn select<'l>(list: &'l ConsequenceList, scope: Scope, tiers: &[Tier]) -> Vec<&'l Consequence> {
     let is_wanted = |item: &&Consequence| {
-        ["outlives", "key_set", "password_set", "role_set", "identity_set"]
+        ["outlives", "key_set", "password_set", "password_known", "role_set", "identity_set"]
             .contains(&item.effect.as_str())
             && (scope == Scope::All
                 || KeyKind::parse(&item.kind).is_some_and(|it| it.grants() == Grants::Account))

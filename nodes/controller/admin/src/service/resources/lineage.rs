@@ -5,7 +5,7 @@
 //!  API key ─► user ─► API key ─► token ─► machine
 //! ```
 //! The audit view has the chain, including its deleted links. The state shows which grants are
-//! still valid.
+//! still valid. A password that the user set for another user is a link too, but an uncertain one.
 
 use crate::service::resources::webhook;
 use cvlan_core::State;
@@ -23,12 +23,16 @@ use uuid::Uuid;
 
 /// Maximum number of audit rows that one request reads. Beyond it the list is marked incomplete.
 const GRANTS_MAX: usize = 250_000;
+/// The same for the passwords that one user has set, each of which takes a query.
+const KNOWN_PASSWORDS_MAX: usize = 10_000;
 
 struct Lineage {
     /// The flag is true if another user is in the grant's chain of creators.
     grants: Vec<(Grant, bool)>,
     /// The first creator, and every user and API key below it.
     creators: BTreeSet<Uuid>,
+    /// The grants of other users while a creator knew their password.
+    with_known_password: Vec<Grant>,
     incomplete: bool,
 }
 
@@ -38,6 +42,20 @@ impl Lineage {
         let Key::Webhook(tenant, id) = key else { return false };
         let url_seq = state.webhooks.get(&(tenant, id)).map(|it| it.url_seq);
         self.grants.iter().all(|(grant, _)| Some(grant.creation.seq) != url_seq)
+    }
+
+    /// The resources that were added with a known password, and the machines that enrolled with a token among them.
+    fn suspects(&self, state: &State) -> Vec<(Key, &Grant)> {
+        let mut found = BTreeMap::from_iter(self.with_known_password.iter().map(|it| (it.key, it)));
+        let tenants = BTreeSet::from_iter(found.keys().map(|key| key.tenant()));
+        let tenants = tenants.iter().filter_map(|tenant| state.tenants.get(tenant));
+        for node in tenants.flat_map(|tenant| tenant.nodes.values()) {
+            let token = node.token().and_then(|id| found.get(&Key::Token(node.tenant, id)));
+            if let Some(grant) = token.copied() {
+                found.insert(Key::Node(node.tenant, node.id), grant);
+            }
+        }
+        found.into_iter().collect()
     }
 }
 
@@ -111,6 +129,14 @@ pub(in crate::service) async fn list(
             found.add("outlives", v1::Consequence { through_user: *through_user, ..item });
         }
     }
+    for (key, grant) in lineage.suspects(&head.state) {
+        if let Some(item) = found.access(key) {
+            // The user may have added it, so only an administrator can decide.
+            let created_by = Some(creator_names.resolve(&grant.creation).await?);
+            let item = v1::Consequence { remedy: String::new(), path: String::new(), ..item };
+            found.add("password_known", v1::Consequence { created_by, ..item });
+        }
+    }
     for key in webhook::paused_with(app, &head.state, creator).await? {
         if let Some(item) = found.access(key) {
             // The item `outlives` has the remedy, which a client must apply only once.
@@ -173,7 +199,26 @@ fn walk(views: &Views, state: &State, first: Uuid, caller: Uuid) -> Result<Linea
             grants.push((grant, through_user));
         }
     }
-    Ok(Lineage { incomplete: begins_later || grants.len() >= GRANTS_MAX, grants, creators })
+
+    let mut with_known_password = Vec::new();
+    let mut is_cut = false;
+    for actor in
+        creators.iter().filter(|it| **it == first || !is_spared(state, first, caller, **it))
+    {
+        let passwords = views.known_passwords(*actor, KNOWN_PASSWORDS_MAX)?;
+        is_cut |= passwords.len() >= KNOWN_PASSWORDS_MAX;
+        for password in passwords.iter().filter(|it| !creators.contains(&it.user)) {
+            let limit = GRANTS_MAX.saturating_sub(grants.len() + with_known_password.len());
+            let found = views.grants(password.user, limit)?;
+            is_cut |= found.len() >= limit;
+            with_known_password.extend(found.into_iter().filter(|it| {
+                matches!(it.verb.as_str(), "created" | "key_replaced")
+                    && password.seqs.contains(&it.creation.seq)
+            }));
+        }
+    }
+    let incomplete = begins_later || is_cut || grants.len() >= GRANTS_MAX;
+    Ok(Lineage { grants, creators, with_known_password, incomplete })
 }
 
 /// The state records an API key's creator even after the event was trimmed from the log.
