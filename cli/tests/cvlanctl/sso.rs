@@ -37,6 +37,16 @@ async fn login(
     (process.0.wait().unwrap().code().unwrap(), rest)
 }
 
+fn create_provider(admin: &Shell, idp: &OidcProvider) {
+    let create = format!(
+        "provider create corp -t acme --issuer {} --client-id cvlan --client-secret-file - \
+         --default-role readonly --allow-private-addresses",
+        idp.issuer
+    );
+    let secret = idp.request_body("", "")["clientSecret"].clone();
+    admin.with_stdin(&create.split(' ').collect::<Vec<_>>(), secret.as_str().unwrap()).ok();
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn login_with_a_browser_needs_no_pin() {
     let (idp, controller) = (OidcProvider::start().await, Controller::start());
@@ -45,13 +55,7 @@ async fn login_with_a_browser_needs_no_pin() {
     admin.run("tenant create acme").ok();
     let pinned = format!("login {url} -t acme --sso --ca-pin {pin}");
     Shell::new().run(&pinned).fails(1, "provider_not_found");
-    let create = format!(
-        "provider create corp -t acme --issuer {} --client-id cvlan --client-secret-file - \
-         --default-role readonly --allow-private-addresses",
-        idp.issuer
-    );
-    let secret = idp.request_body("", "")["clientSecret"].clone();
-    admin.with_stdin(&create.split(' ').collect::<Vec<_>>(), secret.as_str().unwrap()).ok();
+    create_provider(&admin, &idp);
     Shell::new().run(&format!("{pinned} --provider other")).fails(1, "one of: corp");
 
     let shell = Shell::new();
@@ -71,4 +75,34 @@ async fn login_with_a_browser_needs_no_pin() {
     admin.run("provider update corp -t acme --allow-group /it").ok();
     let (exit, messages) = login(&controller, &shell, "login", false).await;
     assert!(exit == 1 && messages.contains("group_not_allowed"), "{messages}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_refused_login_names_the_repair_of_a_changed_address() {
+    let (idp, controller) = (OidcProvider::start().await, Controller::start());
+    let admin = Shell::admin(&controller);
+    admin.run("tenant create acme").ok();
+    create_provider(&admin, &idp);
+    let sync = |address: &str| {
+        let line = "user sync - -t acme --provider corp --max-disabled 1 --yes";
+        admin.with_stdin(&Vec::from_iter(line.split(' ')), &format!("email\n{address}\n")).ok()
+    };
+    let line = format!("login {} -t acme --sso", controller.url);
+    let log_in_as = async |address: &str| {
+        idp.set_account("ada-id", serde_json::json!({"email": address})).await;
+        login(&controller, &Shell::new(), &line, false).await
+    };
+    sync("ada@example.com");
+    assert_eq!(log_in_as("ada@example.com").await.0, 0);
+
+    sync("byron@example.com");
+    let (exit, refusal) = log_in_as("byron@example.com").await;
+    let repair = "user link ada --provider corp --replace byron -t acme";
+    assert!(exit == 1 && refusal.contains(&format!("`cvlanctl {repair}`")), "{refusal}");
+    admin.run(repair).ok();
+
+    assert_eq!(sync("byron@example.com").out, "");
+    let (exit, messages) = log_in_as("byron@example.com").await;
+    assert!(exit == 0 && messages.contains("as ada (readonly)"), "{messages}");
+    assert_eq!(admin.run("user list -t acme -o name").ok().out, "ada\n");
 }

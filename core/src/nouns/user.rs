@@ -18,6 +18,7 @@ use crate::nouns::provider::account::{
 use crate::nouns::provider::disabling::{
     enable_unrevoked, keeps_deletion, strongest_cause, suspend,
 };
+use crate::nouns::provider::duplicate;
 use crate::nouns::provider::login::{self, EmailClaim, VerifiedLogin};
 use crate::nouns::provider::new_user::NewUser;
 use crate::nouns::provider::profile;
@@ -503,12 +504,13 @@ impl Noun for UserCommand {
             Self::EndSessions { tenant, id } => {
                 Ok(vec![standing::end_sessions(supported_user(state, meta, *tenant, *id)?)])
             }
-            Self::Link { tenant, id, request } => account::link(
-                state,
-                managed_user(state, meta, *tenant, *id)?,
-                request,
-                context.level,
-            ),
+            Self::Link { tenant, id, request } => {
+                let user = managed_user(state, meta, *tenant, *id)?;
+                match request.replace {
+                    Some(_) => duplicate::replace(state, user, request, context.level),
+                    None => account::link(state, user, request, context.level),
+                }
+            }
             Self::Disable { tenant, id, tokens } => {
                 account::disable(state, supported_user(state, meta, *tenant, *id)?, tokens)
             }

@@ -23,6 +23,7 @@ fn link(w: &World, name: &str, subject: &str) -> Command {
         provider: "p1".into(),
         subject: subject.into(),
         external_name: name.into(),
+        replace: None,
     };
     Command::User(UserCommand::Link { tenant: tenant(1), id, request })
 }

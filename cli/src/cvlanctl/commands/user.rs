@@ -91,7 +91,10 @@ Without --external-name, the user logs in with a password.")]
     /// Make a user log in at an identity provider; this removes the password and ends all sessions
     #[command(after_help = "\
 The first login whose name claim or verified address is ada@example.com becomes the user ada:
-  cvlanctl user link ada --provider corp --external-name ada@example.com")]
+  cvlanctl user link ada --provider corp --external-name ada@example.com
+
+After Ada's address has changed, a sync has disabled her and created the user byron. This repairs both:
+  cvlanctl user link ada --provider corp --replace byron")]
     #[command(group = clap::ArgGroup::new("identity").required(true).multiple(true))]
     Link {
         #[command(flatten)]
@@ -106,6 +109,11 @@ The first login whose name claim or verified address is ada@example.com becomes 
         /// with it becomes this user
         #[arg(long, value_name = "NAME", group = "identity")]
         external_name: Option<String>,
+        /// Delete this duplicate, which a sync created after the user's address changed. The user gets its address and
+        /// groups, and is enabled again
+        #[arg(long, value_name = "USER", group = "identity")]
+        #[arg(conflicts_with_all = ["subject", "external_name"])]
+        replace: Option<String>,
         #[command(flatten)]
         whose: UserScope,
     },
@@ -380,11 +388,11 @@ impl Verb {
                 ));
                 Ok(())
             }
-            Self::Link { target, provider, subject, external_name, .. } => {
+            Self::Link { target, provider, subject, external_name, replace, .. } => {
                 let user = &find(client, "link", target).await?.id;
                 let [subject, external_name] =
                     [subject, external_name].map(Option::unwrap_or_default);
-                let request = UserLinkRequest { provider, subject, external_name };
+                let request = UserLinkRequest { provider, subject, external_name, replace };
                 NOUN.row(global, &client.call(UserLink { t, user }, &request).await?)
             }
             Self::Disable { target, revoke, yes, .. } => {

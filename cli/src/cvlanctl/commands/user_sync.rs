@@ -100,12 +100,13 @@ impl UserSync {
         if !prints_result {
             print_plan(global, &plan)?;
         }
-        if let Some(change) = replaced_user(&plan) {
+        if let Some((former, change)) = replaced_user(&plan) {
             print_message(&sanitize(&format!(
-                "warning: {:?} matches no user, so the sync creates {} and disables a user of a \
-                 similar name. If both are the same person, correct the file: it needs the \
-                 names that the provider sends at login, usually with their domain",
-                change.external_name, change.user
+                "warning: {0:?} matches no user, so the sync creates {1} and disables {former}. \
+                 If both are the same person, correct the file: it needs the names that the \
+                 provider sends at login, usually with their domain. If the address has changed, \
+                 sync, and then run `cvlanctl user link {former} --provider {2} --replace {1}`",
+                change.external_name, change.user, provider.name
             )));
         }
         if is_refused {
@@ -177,12 +178,12 @@ fn keep_suspended(request: &mut UserSyncRequest, plan: &UserSyncPlan) -> Vec<Str
 }
 
 /// Finds a plan that creates `ada-2` and disables `ada`, as a wrong name column does.
-fn replaced_user(plan: &UserSyncPlan) -> Option<&UserSyncChange> {
+fn replaced_user(plan: &UserSyncPlan) -> Option<(&str, &UserSyncChange)> {
     let changes = |action| plan.changes.iter().filter(move |change| change.action == action);
     let disabled: BTreeSet<_> = changes("disable").map(|change| change.user.as_str()).collect();
-    changes("create").find(|change| {
-        let parts = change.user.rsplit_once('-');
-        parts.is_some_and(|(name, suffix)| suffix.parse::<u32>().is_ok() && disabled.contains(name))
+    changes("create").find_map(|change| {
+        let (name, suffix) = change.user.rsplit_once('-')?;
+        (suffix.parse::<u32>().is_ok() && disabled.contains(name)).then_some((name, change))
     })
 }
 

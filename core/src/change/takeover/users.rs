@@ -126,7 +126,7 @@ impl Takeover<'_> {
         let request = v1::UserLinkRequest {
             provider: provider.text(),
             subject: subject.to_owned(),
-            external_name: String::new(),
+            ..Default::default()
         };
         Ok(match self.scratch.run(Command::User(UserCommand::Link { tenant, id, request })) {
             Ok(()) => "logs in at the same identity provider".to_owned(),

@@ -314,7 +314,7 @@ pub(crate) fn link(
     request: &v1::UserLinkRequest,
     level: u32,
 ) -> Result<Vec<Fact>, Rejection> {
-    let v1::UserLinkRequest { provider, subject, external_name } = request;
+    let v1::UserLinkRequest { provider, subject, external_name, replace: _ } = request;
     let provider = state.provider_find(user.tenant, provider).ok_or_else(provider_unknown)?;
     if subject.is_empty() && external_name.is_empty() {
         let detail = "a link needs the user's subject or name at the provider";

@@ -13,6 +13,7 @@ use crate::nouns::provider::account::{
     provider_unknown, user_fact,
 };
 use crate::nouns::provider::disabling::readmit;
+use crate::nouns::provider::duplicate::refusal_with_repair;
 use crate::nouns::provider::provisioning::is_prepared;
 use crate::rejection::{Rejection, check_limit};
 use crate::state::ledger::Source;
@@ -192,8 +193,12 @@ pub(crate) fn decide(
     };
     let by_id = by_id.filter(|user| !is_discarded(user) || by_name().is_none());
     let user = by_id.or_else(by_name);
-    if user.is_some_and(User::is_deactivated) {
-        return Err(user_disabled());
+    if let Some(user) = user.filter(|it| it.is_deactivated()) {
+        let is_proven = |it: &Identity| proves_name(provider, it, login, email);
+        let duplicate = by_name().filter(|it| it.identity.as_ref().is_some_and(is_proven));
+        let refusal =
+            duplicate.and_then(|it| refusal_with_repair(state, level, provider, [user, it]));
+        return Err(refusal.unwrap_or_else(user_disabled));
     }
     let matched_by_name = user.filter(|_| by_id.is_none()).and_then(|it| it.identity.as_ref());
     if matched_by_name.is_some_and(|it| !proves_name(provider, it, login, email)) {

@@ -5,6 +5,7 @@
 
 pub mod account;
 pub mod disabling;
+pub(crate) mod duplicate;
 pub mod login;
 pub(crate) mod new_user;
 pub mod profile;

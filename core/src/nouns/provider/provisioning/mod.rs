@@ -3,6 +3,8 @@
 //!
 //! Provisioning never sets a subject or a password. It lifts only its own revocations.
 
+#[cfg(test)]
+mod duplicate_tests;
 mod groups;
 #[cfg(test)]
 mod prepared_tests;
