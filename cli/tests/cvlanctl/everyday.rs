@@ -134,6 +134,33 @@ fn queries_accept_users_and_dns_records() {
 }
 
 #[test]
+fn who_answers_by_user_before_the_first_machine() {
+    let controller = Controller::start();
+    let shell = office(&controller, "off", &["db", "ci", "laptop"]);
+    shell.run("policy deny any any udp").ok();
+    let outbound = shell.run("policy who ann tcp/22 --outbound -o name").ok();
+    assert_eq!(outbound.out, "ci\ndb\nlaptop\n");
+    assert!(outbound.err.contains("ann has no machine yet"), "{}", outbound.err);
+
+    let users = |port: &str| shell.run(&format!("policy who db {port} --by user -o json")).json();
+    let ann = |port: &str| {
+        let found = users(port);
+        let all = found["users"]["items"].as_array().unwrap();
+        all.iter().find(|it| it["name"] == "ann").map(|it| it["machines"].to_string())
+    };
+    assert_eq!(ann("tcp/22").as_deref(), Some("[]"));
+    assert_eq!(ann("udp/53"), None);
+
+    shell.run("node update laptop --owner ann").ok();
+    assert_eq!(ann("tcp/22").as_deref(), Some(r#"["laptop"]"#));
+    assert_eq!(users("tcp/22")["items"].as_array().unwrap().len(), 1, "only ci has no owner");
+    assert!(shell.run("policy who db").ok().out.contains("OWNER"));
+
+    shell.run("user disable ann --yes").ok();
+    assert_eq!(ann("tcp/22"), None);
+}
+
+#[test]
 fn the_list_of_users_shows_their_groups() {
     let controller = Controller::start();
     let shell = office(&controller, "off", &[]);

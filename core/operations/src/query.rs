@@ -186,6 +186,11 @@ pub(crate) const REACH: &[Parameter] = &[
     PORT,
     SSH_ACCOUNT,
     flag("asApproved", "Lists the access that the node will have once it is approved."),
+    Parameter::new(
+        "by",
+        Kind::OneOf(&["node", "user"]),
+        "With `user`, lists users instead of their machines, including users who have no machine yet.",
+    ),
 ];
 
 const FLOWS_SINCE: Parameter =
@@ -232,6 +237,7 @@ pub(crate) const POLICY_GRAPH: &[Parameter] = &[
     PORT,
     text("rule", "Only the edges that the rule of this name causes."),
     GROUP_BY,
+    flag("allUsers", "Counts a new machine for each enabled user who has no active one."),
 ];
 pub(crate) const USAGE: &[Parameter] =
     &[text("since", "The start: an RFC 3339 time, or an age; `30d` by default."), WINDOW_UNTIL];
@@ -278,6 +284,7 @@ pub(crate) const LOGINS: &[Parameter] = &[
 const FIRST_EVENT: Parameter = seq("from", "The number of the first event.");
 const LAST_EVENT: Parameter = seq("to", "The number of the last event; the newest by default.");
 const TENANT: Parameter = text("tenant", "Selects one tenant, by name or id.");
+pub(crate) const STATUS: &[Parameter] = &[TENANT];
 const KIND: Parameter = text("kind", "Selects one type of resource, such as `node` or `policy`.");
 const SINCE: Parameter = text(
     "since",

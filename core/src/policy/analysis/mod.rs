@@ -14,6 +14,7 @@ mod differences;
 pub mod dns_server;
 pub mod enforcement;
 pub mod explain;
+pub mod future_nodes;
 pub mod graph;
 mod layers;
 mod matrix;

@@ -73,8 +73,13 @@ impl Endpoints {
         let name = &user.name;
         let nodes = client.list(NodeList { t }.query("owner", &*user.id), LIST_MAX).await?;
         if nodes.is_empty() {
-            return Err(Failure::new("node_not_found", format!("user {name} owns no node"))
-                .hint(format!("assign one with `cvlanctl node update NODE --owner {name}`")));
+            let hint = format!(
+                "assign one with `cvlanctl node update NODE --owner {name}`; `cvlanctl policy \
+                 who {name} --outbound` shows what a new one may reach"
+            );
+            return Err(
+                Failure::new("node_not_found", format!("user {name} owns no node")).hint(hint)
+            );
         }
 
         let names: Vec<String> = nodes.iter().map(|node| node.name.clone()).collect();

@@ -17,6 +17,7 @@ pub mod subnet;
 pub mod suggest;
 mod typed_list;
 pub mod usage;
+mod user_query;
 pub mod yaml;
 
 use crate::Global;
@@ -228,14 +229,15 @@ Examples:
         #[command(flatten)]
         access: QueriedAccess,
     },
-    /// List the nodes and subnets that may reach a destination
+    /// List the nodes, subnets or users that may reach a destination
     #[command(after_help = "\
 Examples:
   cvlanctl policy who db tcp/5432
+  cvlanctl policy who db --by user
+  cvlanctl policy who ann --outbound
   cvlanctl policy who db --ssh root
   cvlanctl policy who subnet:printer
-  cvlanctl policy who internet
-  cvlanctl policy who laptop --outbound")]
+  cvlanctl policy who internet")]
     Who {
         /// A node, a user, a DNS record, an address, subnet:NAME or internet
         #[arg(add = nodes())]
@@ -245,6 +247,9 @@ Examples:
         /// List the destinations that NODE may reach instead
         #[arg(long)]
         outbound: bool,
+        /// With `user`, list users instead of their nodes, including users who have no machine yet
+        #[arg(long, value_enum, default_value = "node", value_name = "KIND")]
+        by: user_query::Rows,
     },
     /// Run the policy's tests; exits with an error if any fails
     Check,
@@ -388,9 +393,9 @@ impl Verb {
             Self::Suggest(period) => api.suggest(&period).await,
             Self::Import(from) => api.import(&from).await,
             Self::Explain { from, to, access } => api.explain([&from, &to], &access).await,
-            Self::Who { node, access, outbound } => {
+            Self::Who { node, access, outbound, by } => {
                 let end = if outbound { "from" } else { "to" };
-                api.who((end, &node), &access).await
+                api.who((end, &node), &access, by).await
             }
             Self::Check => api.check().await,
         };

@@ -118,6 +118,7 @@ pub const PEER: Noun<PolicyReach> = Noun {
         "open": peer.open.clone() + peer.partly.map_or("", |_| " (some addresses)"),
         "id" wide: peer.node.as_ref().map(|node| &node.id),
         "via" wide: peer.node.as_ref().map(|node| node.via.cell()),
+        "owner": peer.owner,
     },
 };
 

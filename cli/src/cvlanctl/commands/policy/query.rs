@@ -16,12 +16,13 @@ use crate::commands::policy::request::PolicyClient;
 use crate::commands::policy::ssh_query::{
     NON_ROOT_HINT, OWN_NAME_HINT, QueriedAccess, format_login, login_rows,
 };
+use crate::commands::policy::user_query::{self, Rows, USER};
 use crate::failure::Failure;
 use crate::output::cell::Cell;
 use crate::output::print::{Format, document, lines, print_message};
 use cvlan_core::name::plural;
 use cvlan_core::policy::ssh_account::NON_ROOT;
-use cvlan_operations::{Operation, PolicyCheck, PolicyExplain, PolicyWho};
+use cvlan_operations::{Operation, PolicyCheck, PolicyExplain, PolicyWho, UserGet};
 use cvlan_proto::v1;
 use serde_json::json;
 
@@ -144,9 +145,13 @@ impl PolicyClient<'_> {
         &mut self,
         (end, target): (&'static str, &str),
         access: &QueriedAccess,
+        rows: Rows,
     ) -> Result<Vec<String>, Failure> {
-        access.peer_layout().selected_columns(self.global)?;
-        let subjects = Endpoints::find(self.client, self.t, target).await?;
+        match rows {
+            Rows::Node => drop(access.peer_layout().selected_columns(self.global)?),
+            Rows::User => drop(USER.selected_columns(self.global)?),
+        }
+        let subjects = self.find_subjects(target).await?;
         let is_single = subjects.values.len() == 1;
         if !is_single && !matches!(self.global.output, Format::Table | Format::Wide) {
             let detail = format!("{target} stands for several nodes or addresses");
@@ -161,7 +166,10 @@ impl PolicyClient<'_> {
             if let Some(name) = subjects.names.get(index).filter(|_| !is_single) {
                 lines([String::new(), format!("{end} {name}:")])?;
             }
-            all.extend(self.list_peers((end, subject), access).await?);
+            all.extend(self.list_peers((end, subject), access, rows).await?);
+        }
+        if rows == Rows::Node && end == "to" && self.global.output == Format::Table {
+            print_message("hint: `--by user` lists the users, including those without a machine");
         }
 
         let policy = self.fetch().await?;
@@ -169,11 +177,25 @@ impl PolicyClient<'_> {
         Ok(all)
     }
 
+    /// Leaves a user who has no node to the controller, which answers for that user's first machine.
+    async fn find_subjects(&mut self, target: &str) -> Result<Endpoints, Failure> {
+        match Endpoints::find(self.client, self.t, target).await {
+            Err(failure) if failure.code == "node_not_found" => {
+                let user = target.strip_prefix("user:").unwrap_or(target);
+                let found = self.client.fetch(UserGet { t: Some(self.t), user }).await;
+                let values = vec![format!("user:{}", found.map_err(|_| failure)?.id)];
+                Ok(Endpoints { values, names: Vec::new() })
+            }
+            found => found,
+        }
+    }
+
     /// Prints all pages of one `who` query.
     async fn list_peers(
         &mut self,
         (end, subject): (&'static str, &str),
         access: &QueriedAccess,
+        rows: Rows,
     ) -> Result<Vec<String>, Failure> {
         let Self { t, global, .. } = *self;
         let who = || {
@@ -181,28 +203,46 @@ impl PolicyClient<'_> {
                 .query(end, subject)
                 .query("port", access.port())
                 .query("ssh", access.account())
+                .query("by", (rows == Rows::User).then_some("user"))
         };
         let first = self.query(who().query("limit", &*PAGE_MAX.to_string()), &[subject]).await?;
+        if rows == Rows::User {
+            user_query::check_response(&first)?;
+        }
         first.items.iter().try_for_each(|peer| access.check_response(peer.ssh.as_ref()))?;
         let mut peers = first.each(&first.items, "items");
         if !first.next_cursor.is_empty() {
             peers = self.client.list(who(), LIST_MAX).await?;
         }
 
-        match (global.output, first.message.external) {
-            (Format::Json | Format::Yaml, Some(_)) => {
-                let items: Vec<_> = peers.into_iter().map(|peer| peer.json).collect();
-                document(
-                    global.output,
-                    &json!({ "items": items, "external": first.json.get("external") }),
-                )?;
+        if matches!(global.output, Format::Json | Format::Yaml) {
+            let mut all = json!({ "items": Vec::from_iter(peers.into_iter().map(|it| it.json)) });
+            for name in ["external", "users"] {
+                if let Some((all, part)) = all.as_object_mut().zip(first.json.get(name)) {
+                    all.insert(name.to_owned(), part.clone());
+                }
             }
-            (Format::Table | Format::Wide, Some(external)) => {
-                peers.extend(table_rows(external.items));
-                access.peer_layout().list(global, peers)?;
+            document(global.output, &all)?;
+            return Ok(strings(&first.warnings));
+        }
+
+        // Scripts pass the names on to other commands, so `-o name` has only nodes, or only users.
+        let has_names = global.output == Format::Name;
+        let external = first.external.iter().flat_map(|it| &it.items).filter(|_| !has_names);
+        peers.extend(table_rows(external.cloned()));
+        let has_owner = access.account().is_some() || peers.iter().any(|it| it.owner.is_some());
+        let layout = access.peer_layout().without_last(global, usize::from(!has_owner));
+        match rows {
+            Rows::Node => layout.list(global, peers)?,
+            Rows::User => {
+                user_query::print_users(global, &first)?;
+                // A script expects one table.
+                let is_for_script = has_names || global.no_headers || !global.columns.is_empty();
+                if !is_for_script && !peers.is_empty() {
+                    lines([String::new(), "Without an owner:".to_owned()])?;
+                    layout.list(global, peers)?;
+                }
             }
-            // Scripts pass the names on to the `node` commands, so `-o name` has only nodes.
-            (Format::Name, _) | (_, None) => access.peer_layout().list(global, peers)?,
         }
         Ok(strings(&first.message.warnings))
     }

@@ -2,6 +2,7 @@
 
 use crate::id::{CvlanId, NodeId, UserId};
 use crate::policy::analysis::compare::is_translated;
+use crate::policy::analysis::future_nodes::is_future;
 use crate::policy::analysis::matrix::Matrix;
 use crate::policy::classes::{Classes, Failover, Scope};
 use crate::policy::conditions::Entry;
@@ -83,6 +84,7 @@ pub(super) struct GraphEndpoint {
     pub(super) representative: usize,
     pub(super) is_source: bool,
     pub(super) is_destination: bool,
+    is_future: bool,
     /// The sets that stand for it in the requested grouping. Never empty.
     pub(super) grouped_in: Vec<Term>,
 }
@@ -152,6 +154,7 @@ impl EndpointIndex {
                     representative,
                     is_source: class.has_role(true),
                     is_destination: class.has_role(false),
+                    is_future: is_future(node),
                     grouped_in,
                 });
             }
@@ -164,7 +167,8 @@ impl EndpointIndex {
     }
 
     pub(super) fn count_machines(&self, set: &Term) -> usize {
-        if set.is_external() { 0 } else { self.members(set).len() }
+        let members = self.members(set).iter().filter_map(|at| self.all.get(*at));
+        if set.is_external() { 0 } else { members.filter(|it| !it.is_future).count() }
     }
 }
 

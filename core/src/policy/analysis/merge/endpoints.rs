@@ -1,15 +1,15 @@
 //! The endpoints of one CVLAN that some version of a tenant can tell apart.
 
 use crate::id::{CvlanId, GroupId, NodeId, UserId};
+use crate::policy::analysis::future_nodes::blank_node;
 use crate::policy::interrupt::yield_point;
 use crate::policy::names::Names;
 use crate::policy::segments::Space;
 use crate::policy::selector::{Selector, Term};
 use crate::policy::subject::{Relation, node_meets};
-use crate::state::{Node, Status, TenantState};
+use crate::state::{Node, TenantState};
 use ipnet::IpNet;
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
 
 pub(super) enum Endpoint<'e> {
     /// Nodes that meet the same terms in each version. Disabled nodes count too.
@@ -127,31 +127,5 @@ impl<'e> Endpoint<'e> {
                 _ => "the internet".to_owned(),
             },
         }
-    }
-}
-
-fn blank_node(cvlan: CvlanId) -> Node {
-    Node {
-        id: Default::default(),
-        tenant: Default::default(),
-        cvlan,
-        name: Default::default(),
-        wg_key: Default::default(),
-        ipv4: Ipv4Addr::UNSPECIFIED,
-        ipv6: None,
-        endpoints: Default::default(),
-        tags: Default::default(),
-        owner: None,
-        status: Status::Active,
-        enrolment: None,
-        reached: Default::default(),
-        details: Default::default(),
-        created_ms: 0,
-        updated_ms: 0,
-        revision: Default::default(),
-        peer_revision: Default::default(),
-        described_revision: Default::default(),
-        full_map_before: Default::default(),
-        certs_valid_from_ms: 0,
     }
 }

@@ -3,6 +3,7 @@
 use crate::service::call::{Call, Reply};
 use crate::service::policy::View;
 use crate::service::policy::query::{drafted_policy, requested_ports};
+use cvlan_core::Rejection;
 use cvlan_core::policy::Policy;
 use cvlan_core::policy::analysis::graph::{GraphQuery, GraphRule, GroupBy, graph};
 use cvlan_core::policy::names::Names;
@@ -21,7 +22,8 @@ const EDGE_RULES_MAX: usize = 50;
 pub async fn get(Call { cx, .. }: Call<op::PolicyGraphGet>) -> Reply<v1::PolicyGraph> {
     let view = View::of(&cx)?;
     let query = parse_query(&view.names(), &cx.query)?;
-    view.compute(&cx.app, Lane::Query, move |view| Ok(render(view, None, &query))).await
+    let has_all_users = has_all_users(&view, &cx.query, &query)?;
+    view.compute(&cx.app, Lane::Query, move |view| render(view, None, &query, has_all_users)).await
 }
 
 pub async fn preview(
@@ -30,9 +32,10 @@ pub async fn preview(
     unpack_policy(&mut request)?;
     let view = View::of(&cx)?;
     let query = parse_query(&view.names(), &cx.query)?;
+    let has_all_users = has_all_users(&view, &cx.query, &query)?;
     let found = view.compute(&cx.app, Lane::Preview, move |view| {
         let (after, _) = drafted_policy(view, &request)?;
-        Ok(render(view, Some(&after), &query))
+        render(view, Some(&after), &query, has_all_users)
     });
     found.await
 }
@@ -59,6 +62,18 @@ fn parse_query(names: &Names<'_>, params: &Params) -> Result<GraphQuery, Problem
     })
 }
 
+/// Reads `?allUsers`. A future machine has no name, so the graph must sum it under its user.
+fn has_all_users(view: &View, params: &Params, query: &GraphQuery) -> Result<bool, Problem> {
+    if !params.flag("allUsers")? {
+        return Ok(false);
+    }
+    view.check_shows_users()?;
+    if !query.order.contains(&GroupBy::User) {
+        return Err(invalid("allUsers needs by=tag, group or user".to_owned()));
+    }
+    Ok(true)
+}
+
 fn parse_set(names: &Names<'_>, text: &str) -> Result<Term, String> {
     match names.bare_selector(text)?.0.as_slice() {
         [Term::Subnet(name)] if !names.policy.subnets.contains_key(&**name) => {
@@ -69,7 +84,14 @@ fn parse_set(names: &Names<'_>, text: &str) -> Result<Term, String> {
     }
 }
 
-fn render(view: &View, draft: Option<&Policy>, query: &GraphQuery) -> v1::PolicyGraph {
+fn render(
+    view: &View,
+    draft: Option<&Policy>,
+    query: &GraphQuery,
+    has_all_users: bool,
+) -> Result<v1::PolicyGraph, Rejection> {
+    let extended = has_all_users.then(|| view.with_all_users()).transpose()?;
+    let view = extended.as_ref().unwrap_or(view);
     let names = view.names();
     let found = graph(&view.tenant, &view.policy, draft, query, view.now_ms);
     let listed = found.edges.iter().flat_map(|edge| edge.access.rules.iter().take(EDGE_RULES_MAX));
@@ -94,11 +116,11 @@ fn render(view: &View, draft: Option<&Policy>, query: &GraphQuery) -> v1::Policy
         }
     });
     let rules = listed.iter().filter_map(|at| found.rules.get(*at));
-    v1::PolicyGraph {
+    Ok(v1::PolicyGraph {
         edges: edges.collect(),
         rules: rules.map(|rule| rule_proto(&names, rule)).collect(),
         omitted: u32::try_from(found.omitted).unwrap_or(u32::MAX),
-    }
+    })
 }
 
 fn rule_proto(names: &Names<'_>, found: &GraphRule<'_>) -> v1::PolicyGraphRule {

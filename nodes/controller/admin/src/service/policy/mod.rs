@@ -6,6 +6,7 @@ pub mod deleted_names;
 mod disabled_rules;
 pub mod graph;
 mod named_endpoint;
+mod people;
 pub(crate) mod query;
 pub mod separate;
 mod ssh_own_name;

@@ -4,6 +4,7 @@ use crate::service::call::{Call, CallContext, Reply};
 use crate::service::policy::View;
 use crate::service::policy::disabled_rules;
 use crate::service::policy::named_endpoint;
+use crate::service::policy::people::reaching_users;
 use crate::service::policy::ssh_query::Requested;
 use crate::service::policy::traffic::{ReplayRequest, ReplayedChange};
 use crate::service::resources::node;
@@ -16,6 +17,7 @@ use cvlan_core::policy::analysis::budget::check_preview_budget;
 use cvlan_core::policy::analysis::check::{PolicySnapshot, check};
 use cvlan_core::policy::analysis::enforcement;
 use cvlan_core::policy::analysis::explain::{Match, Verdict, explain as explain_pair};
+use cvlan_core::policy::analysis::future_nodes::is_future;
 use cvlan_core::policy::analysis::preview::{Difference, Machines, Preview, preview as compare};
 use cvlan_core::policy::analysis::reach::{
     Coverage, Direction, Endpoint, External, ExternalExplanation, OpenPorts, explain_external,
@@ -506,7 +508,7 @@ fn parse_cursor(params: &Params) -> Result<Option<(String, NodeId)>, Problem> {
 
 fn reach_proto(node: v1::PolicyNode, open: &OpenPorts, requested: &Ports) -> v1::PolicyReach {
     let partly = is_uneven(open, requested).then_some(true);
-    v1::PolicyReach { node: Some(node), open: open.some.to_string(), partly, ssh: None }
+    v1::PolicyReach { node: Some(node), open: open.some.to_string(), partly, ..Default::default() }
 }
 
 fn external_proto(tenant: &TenantState, external: &External) -> v1::PolicyNode {
@@ -534,13 +536,28 @@ pub async fn who(Call { cx, .. }: Call<op::PolicyWho>) -> Reply<v1::PolicyReachL
         (None, name) => (Direction::To, name),
     };
     let view = View::of(&cx)?;
-    let subject = QueryEndpoint::parse(&view, name, direction == Direction::From)?;
+    let (view, subject) = match QueryEndpoint::parse(&view, name, direction == Direction::From) {
+        Err(problem) if problem.code == "node_not_found" && params.get("ssh").is_none() => {
+            let (view, node) = view.with_first_machine(name.unwrap_or_default()).ok_or(problem)?;
+            (view, QueryEndpoint::Machine(node))
+        }
+        subject => (view, subject?),
+    };
+    let is_by_user = match params.get("by").unwrap_or_default() {
+        "" | "node" => false,
+        "user" => view.check_shows_users().map(|()| true)?,
+        other => {
+            let detail = format!("the parameter `by` is {other:?}; use node or user");
+            return Err(Problem::invalid("query_invalid", detail));
+        }
+    };
     let page = (params.limit()?, parse_cursor(params)?);
     let login = Requested::login(params, subject.endpoint().node().is_some())?;
     let requested = login_or_ports(&view, login, params)?;
     let as_approved = params.flag("asApproved")?;
     // A past state must not outlive its request, because it counts against a memory bound.
-    let cache = if cx.caller()?.read_time.is_present() {
+    let is_real = subject.endpoint().node().is_none_or(|node| !is_future(node));
+    let cache = if cx.caller()?.read_time.is_present() && is_real {
         cx.app.policy_reach.clone()
     } else {
         Arc::default()
@@ -553,7 +570,8 @@ pub async fn who(Call { cx, .. }: Call<op::PolicyWho>) -> Reply<v1::PolicyReachL
             subject.endpoint(),
             direction,
         );
-        let page = reach_page(view, &found, (&subject, as_approved), direction, &requested, page);
+        let subject = (&subject, as_approved);
+        let page = reach_page(view, &found, subject, direction, &requested, page, is_by_user);
         if page.as_ref().is_ok_and(|(_, list)| !list.next_cursor.is_empty()) {
             cache.store(found);
         }
@@ -582,16 +600,31 @@ fn reach_page(
     direction: Direction,
     requested: &Requested,
     (limit, cursor): (usize, Option<(String, NodeId)>),
+    is_by_user: bool,
 ) -> Result<(u64, v1::PolicyReachList), Problem> {
     let (tenant, endpoint) = (&view.tenant, subject.endpoint());
     let is_source = direction == Direction::From;
     let mut warnings = subject.coverage_warnings(tenant, &found.coverage, (is_source, None))?;
+    if let Some(node) = endpoint.node().filter(|node| is_future(node)) {
+        let owner = view.owner_of(node).map_or("", |user| &user.name);
+        let cvlan = cvlan_name(tenant, node.cvlan);
+        warnings.push(format!(
+            "{owner} has no machine yet; this is the access of a new one in {cvlan}"
+        ));
+    }
     // Rules do not connect CVLANs, nor disabled nodes.
     let is_enabled = endpoint.node().is_none_or(|node| {
         node.status == Status::Active || (as_approved && node.status == Status::PendingApproval)
     });
     let is_peer = |other: &Node| {
-        other.status == Status::Active && endpoint.node().is_none_or(|n| n.cvlan == other.cvlan)
+        other.status == Status::Active
+            && endpoint.node().is_none_or(|n| n.cvlan == other.cvlan)
+            && !(is_by_user && view.owner_of(other).is_some())
+    };
+    let users = match is_by_user && cursor.is_none() {
+        true if is_enabled => Some(reaching_users(view, endpoint, direction, requested)?),
+        true => Some(Vec::new()),
+        false => None,
     };
     let is_login = requested.account.is_some();
     let is_open = |open: &OpenPorts| is_enabled && open.some.overlaps(&requested.ports);
@@ -622,6 +655,7 @@ fn reach_page(
             let ends = source_first::<&Node>(is_source, node, other);
             requested.ssh_access(view, ends, &ssh_rules(other), &open.some)
         }),
+        owner: view.owner_of(other).map(|user| user.name.to_string()),
         ..reach_proto(node_proto(tenant, other), open, &requested.ports)
     }));
     let last = items.last().and_then(|item| item.node.as_ref());
@@ -642,7 +676,8 @@ fn reach_page(
     let mut findings = Vec::from_iter(warnings.into_iter().map(general_warning));
     findings.extend(view.names().unenforced_findings());
     let warnings = Some(sentences(&findings).into());
-    Ok((total, v1::PolicyReachList { items, next_cursor, external, warnings, findings }))
+    let users = users.map(|items| v1::PolicyUserReachList { items });
+    Ok((total, v1::PolicyReachList { items, next_cursor, external, warnings, findings, users }))
 }
 
 fn source_first<T>(is_source: bool, subject: T, other: T) -> [T; 2] {
