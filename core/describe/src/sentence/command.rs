@@ -238,6 +238,10 @@ fn field_clause(action: Action, field: &FieldChange) -> Parts {
             .then(|| parts!["revocation of event ", values(&field.before, "", ","), " undone"]);
         return join(added.into_iter().chain(undone), ", ");
     }
+    if field.field == "disabled" {
+        let is_disabled = action == Action::Delete || field.after == ["true"];
+        return parts![if is_disabled { "disabled" } else { "enabled" }];
+    }
     let side = |list: &[String]| match list {
         [] => parts!["(none)"],
         // Clients isolate text that a user wrote.

@@ -167,6 +167,7 @@ fn a_command_is_one_sentence() {
     let pending = event(json!({"change": {"pending": {}}}));
     let node = |name: &str| json!({"kind": "node", "name": name, "action": "update", "fields": [{"field": "tags", "after": ["db"], "isSet": true}]});
     let rule = json!({"kind": "rule", "name": "app", "action": "update", "fields": [{"field": "allow", "before": ["tcp/5432"], "after": ["all"]}]});
+    let switched = |side: &str| json!([{"kind": "rule", "name": "app", "action": "update", "fields": [{"field": "disabled", side: ["true"]}]}]);
     for (events, changes, expected) in [
         (
             vec![&tagged; 5],
@@ -174,6 +175,8 @@ fn a_command_is_one_sentence() {
             "5 nodes tagged db: a, b, c and 2 more",
         ),
         (vec![&ruled, &pending], json!([rule]), "rule app: allow tcp/5432 → all"),
+        (vec![&ruled, &pending], switched("after"), "rule app: disabled"),
+        (vec![&ruled, &pending], switched("before"), "rule app: enabled"),
         (
             vec![&reverted, &tagged, &ruled],
             json!([node("a"), rule]),
