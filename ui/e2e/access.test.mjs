@@ -7,6 +7,7 @@ import {
   api,
   browserErrors,
   controller,
+  errorsExpected,
   fitsWidth,
   live,
   loggedEvent,
@@ -16,6 +17,7 @@ import {
   run,
   shot,
   step,
+  tabOpen,
   title,
   watchEvents,
   wgKey,
@@ -92,6 +94,7 @@ step("a rule is previewed, saved and confirmed", async () => {
   await add.getByText("The expiry time is in the past").waitFor();
   await add.getByLabel("Expires").fill("");
   await effect(add).getByText("ci loses access to db on all ports").waitFor();
+  await add.getByLabel("Roll back after").check();
   await axeCheck(page, "access-preview", shot);
   await page.keyboard.press("Control+Enter");
   await live(rule("tag ci 1 machine may not reach tag db 1 machine"));
@@ -112,11 +115,7 @@ step("a rule is previewed, saved and confirmed", async () => {
   await goTo.waitFor({ state: "detached" });
   await page.waitForURL(/rule=db-closed$/);
   // The browser logs the rejected draft.
-  assert(
-    browserErrors.every((complaint) => complaint.includes("400")),
-    browserErrors.join("\n"),
-  );
-  browserErrors.length = 0;
+  await errorsExpected(/status of 400/);
 });
 
 step("a machine's page lists inbound access with the matching rule", async () => {
@@ -134,7 +133,7 @@ step("a machine's page lists inbound access with the matching rule", async () =>
 
 step("a test keeps a rule from being deleted", async () => {
   await page.goto(`${controller.url}#/${slug}/~access`);
-  await tab("Tests").click();
+  await tabOpen("Tests");
   await page.getByRole("button", { name: "New test" }).click();
   const add = form("Add test");
   await add.getByText("Must reach", { exact: true }).click();
@@ -144,7 +143,7 @@ step("a test keeps a rule from being deleted", async () => {
   await effect(add).getByText("The test passes.").waitFor();
   await add.getByRole("button", { name: "Add test" }).click();
   await live(tab("Tests").getByText("all pass"));
-  await tab("Rules").click();
+  await tabOpen("Rules");
   await page.getByRole("button", { name: "Delete within-cvlan" }).click();
   const remove = form("Delete within-cvlan");
   await effect(remove).getByText("1 test of 1 fails").waitFor();
@@ -153,11 +152,7 @@ step("a test keeps a rule from being deleted", async () => {
   await remove.getByRole("alert").getByText("policy_test_fails").waitFor();
   await page.keyboard.press("Escape");
   await remove.waitFor({ state: "detached" });
-  assert(
-    browserErrors.every((complaint) => complaint.includes("409")),
-    browserErrors.join("\n"),
-  );
-  browserErrors.length = 0;
+  await errorsExpected(/status of 409/);
 });
 
 step("a stale edit or deletion does not overwrite a newer rule", async () => {
@@ -195,7 +190,7 @@ step("a stale edit or deletion does not overwrite a newer rule", async () => {
 });
 
 step("a service is created", async () => {
-  await tab("Services").click();
+  await tabOpen("Services");
   await page.getByText("A service is a named set of ports").waitFor();
   await page.keyboard.press("n");
   const add = form("Add service");
@@ -205,12 +200,12 @@ step("a service is created", async () => {
   await add.getByLabel("Ports").fill("5432");
   await add.getByRole("button", { name: "Add service" }).click();
   await live(rule("postgres is tcp/5432"));
-  browserErrors.length = 0;
+  await errorsExpected(/status of 400/);
 });
 
 step("a machine that joins breaks a test, and a banner appears", async () => {
   await confirmChange();
-  await tab("Tests").click();
+  await tabOpen("Tests");
   await page.getByRole("button", { name: "New test", exact: true }).click();
   const add = form("Add test");
   await add.getByLabel("Source", { exact: true }).fill("tag:router");
@@ -220,7 +215,7 @@ step("a machine that joins breaks a test, and a banner appears", async () => {
   await add.getByRole("button", { name: "Add test" }).click();
   await add.waitFor({ state: "detached" });
   await live(page.getByRole("list", { name: "Tests" }).getByText("No machine matches tag router."));
-  await menu("Machines").click();
+  await tabOpen("Rules");
   const token = { cvlan: "prod", maxUses: 1, expiresInSeconds: 600, tags: ["router"] };
   router = await agentStart("nas", (await api("POST", `/tenants/${slug}/tokens`, token)).secret);
   const failing = page.getByRole("region", { name: "Failing tests" });
@@ -236,7 +231,7 @@ step("a machine that joins breaks a test, and a banner appears", async () => {
 
 step("a subnet is created, and a rule accepts a bare name and port", async () => {
   await api("POST", `/tenants/${slug}/routes`, { prefix: "192.168.7.0/24", via: "nas" });
-  await tab("Subnets").click();
+  await tabOpen("Subnets");
   await page.getByRole("button", { name: "New subnet", exact: true }).click();
   const add = form("Add subnet");
   await add.getByLabel("Name").fill("printer");
@@ -247,7 +242,7 @@ step("a subnet is created, and a rule accepts a bare name and port", async () =>
   await add.getByRole("button", { name: "Add subnet" }).click();
   await live(rule("printer is 192.168.7.77"));
   await live(loggedEvent("subnets edited"));
-  await tab("Rules").click();
+  await tabOpen("Rules");
   await page.getByRole("button", { name: "New rule", exact: true }).click();
   const deny = form("Add rule");
   await deny.getByText("Deny", { exact: true }).click();
@@ -265,7 +260,7 @@ step("a subnet is created, and a rule accepts a bare name and port", async () =>
   await deny.getByRole("button", { name: "Add rule" }).click();
   await live(rule("tag app 1 machine may not reach subnet printer on tcp/631"));
   await confirmChange();
-  browserErrors.splice(0, Infinity, ...browserErrors.filter((text) => !text.includes("status of 400")));
+  await errorsExpected(/status of 400/);
 });
 
 step("a route links to its inbound access, and questions accept subnets", async () => {
@@ -349,7 +344,7 @@ step("SSH rules and tests are edited, explained, and survive other saves", async
   await fill("Add SSH rule", { Accounts: "Deploy" });
   await page.getByText("desk gains SSH access to host as Deploy").waitFor();
   // The browser logs the rejected draft.
-  browserErrors.splice(0, Infinity, ...browserErrors.filter((text) => !text.includes("status of 400")));
+  await errorsExpected(/status of 400/);
   await save("Add SSH rule");
   await confirmChange();
   await click("Edit ssh-1");
@@ -359,13 +354,13 @@ step("SSH rules and tests are edited, explained, and survive other saves", async
   await save("Save");
   await confirmChange();
 
-  await tab("Tests").click();
+  await tabOpen("Tests");
   await click("New test");
   for (const choice of ["SSH login", "Check"]) await page.getByText(choice, { exact: true }).click();
   await fill("Add test", { ...ends, Account: "Deploy" });
   await shot("access-ssh-test");
   await save("Add test");
-  await tab("Rules").click();
+  await tabOpen("Rules");
   await click("New rule");
   await fill("Add rule", { ...ends, Ports: "22" });
   await save("Add rule");
@@ -376,13 +371,13 @@ step("SSH rules and tests are edited, explained, and survive other saves", async
   await page.goto(`${controller.url}#/${slug}/prod/host`);
   await page.getByRole("link", { name: "ssh-1" }).click();
 
-  await tab("History").click();
+  await tabOpen("History");
   await rule("SSH rule ssh-1").waitFor();
-  await tab("Tests").click();
+  await tabOpen("Tests");
   await click(/^Delete the test: .* as Deploy/);
   await save("Delete test");
   assert.deepEqual(await counts(), [1, 0]);
-  await tab("SSH").click();
+  await tabOpen("SSH");
   await click("Delete ssh-1");
   await save("Delete ssh-1");
   await confirmChange();
@@ -391,7 +386,7 @@ step("SSH rules and tests are edited, explained, and survive other saves", async
 
 step("all tabs are accessible on desktops and phones", async () => {
   for (const name of ["Rules", "SSH", "Groups", "Services", "Subnets", "Tests"]) {
-    await tab(name).click();
+    await tabOpen(name);
     await axeCheck(page, `access-${name.toLowerCase()}`, shot);
     await page.setViewportSize({ width: 390, height: 844 });
     await fitsWidth(name);

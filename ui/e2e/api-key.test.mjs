@@ -1,6 +1,19 @@
 import assert from "node:assert/strict";
 import { axeCheck } from "./axe.mjs";
-import { api, contextNew, controller, live, logIn, menu, origin, page, run, shot, step } from "./stage.mjs";
+import {
+  api,
+  contextNew,
+  controller,
+  live,
+  logIn,
+  origin,
+  page,
+  pageOpen,
+  pagesOffered,
+  run,
+  shot,
+  step,
+} from "./stage.mjs";
 
 const slug = `keys-${run}`;
 const password = "correct horse battery";
@@ -17,7 +30,7 @@ step("a key is created with its role and lifetime, and works", async () => {
   await api("POST", "/tenants", { slug });
   await page.goto(`${controller.url}#/${slug}`);
   await logIn(page, controller.user, controller.password);
-  await menu("API keys").click();
+  await pageOpen("API keys");
   await keys().getByText("No API keys yet").waitFor();
   await keys().getByRole("button", { name: "New API key" }).click();
   await dialog().getByLabel("Name").fill("deploy");
@@ -54,7 +67,7 @@ step("a tenant's auditor sees only that tenant's keys, without buttons; a member
     await tab.goto(`${controller.url}#/${slug}/~api-keys`);
     await logIn(tab, role, password, slug);
     await (role === "auditor" ? line("deploy", tab) : tab.getByText("Your role cannot view API keys")).waitFor();
-    assert.equal(await menu("API keys", tab).count(), role === "auditor" ? 1 : 0);
+    assert.equal((await pagesOffered(tab)).includes("API keys"), role === "auditor");
     assert.equal(await keys("", tab).count(), 0);
     assert.equal(await tab.getByRole("main").getByRole("button").count(), 0);
     await tab.close();

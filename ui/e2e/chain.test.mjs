@@ -5,6 +5,7 @@ import {
   api,
   browserErrors,
   controller,
+  errorsExpected,
   fitsWidth,
   live,
   logIn,
@@ -134,11 +135,7 @@ step("everything works with the keyboard alone", async () => {
   await page.keyboard.press("Enter");
   await question().getByText("No. db-2 cannot reach db on tcp/5432.").waitFor();
   // The browser logs the rejected port.
-  assert(
-    browserErrors.every((complaint) => complaint.includes("400")),
-    browserErrors.join("\n"),
-  );
-  browserErrors.length = 0;
+  await errorsExpected(/status of 400/);
 });
 
 step("an exact name match ranks first", async () => {

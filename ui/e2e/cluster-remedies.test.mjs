@@ -3,7 +3,7 @@ import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
 import { axeCheck } from "./axe.mjs";
 import { programPath } from "./controller.mjs";
-import { api, contextNew, controller, logIn, menu, page, run, shot, step } from "./stage.mjs";
+import { api, contextNew, controller, logIn, page, pageOpen, run, shot, step } from "./stage.mjs";
 
 const button = (name, of = page) => of.getByRole("button", { name, exact: true });
 const dialog = () => page.getByRole("dialog");
@@ -13,7 +13,7 @@ const backupAlert = (of = page) => alerts(of).getByRole("listitem").filter({ has
 async function open(of, name, password) {
   await of.goto(controller.url);
   await logIn(of, name, password);
-  await menu("Controllers", of).click();
+  await pageOpen("Controllers", of);
   await backupAlert(of).waitFor();
 }
 

@@ -9,7 +9,11 @@ import { until } from "./wait.mjs";
 export const PASSWORD = "correct horse battery";
 const tenant = "/tenants/main";
 
-const USERS = { "ann.lee": "tenantadmin", "bob.okafor": "basic", "carla.diaz": "basic" };
+const USERS = {
+  "ann.lee": ["Ann Lee", "tenantadmin"],
+  "bob.okafor": ["Bob Okafor", "basic"],
+  "carla.diaz": ["Carla Diaz", "basic"],
+};
 const SERVERS = { web: ["web", "production"], db: ["db", "production"], nas: ["storage"] };
 const APPS = [
   { owner: "ann.lee", hostname: "anns-macbook", os: "macOS" },
@@ -56,8 +60,8 @@ export async function companyCreate() {
   await api("POST", "/tenants", { slug: "main" });
   await api("POST", `${tenant}/cvlans`, { name: "office", apps: true });
   await api("PATCH", `${tenant}/cvlans/office`, { selfService: true });
-  for (const [name, role] of Object.entries(USERS)) {
-    await api("POST", `${tenant}/users`, { name, role, password: PASSWORD });
+  for (const [name, [displayName, role]] of Object.entries(USERS)) {
+    await api("POST", `${tenant}/users`, { name, displayName, role, password: PASSWORD });
   }
   await api("POST", `${tenant}/groups`, { name: "staff", users: Object.keys(USERS) });
 

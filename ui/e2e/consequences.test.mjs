@@ -18,7 +18,6 @@ step("the deletion of a machine names its rules and groups, and the rule keeps i
   await api("PATCH", `${tenant}/policy`, { setRules: [rule] });
   await logIn(page, controller.user, controller.password);
   await page.getByRole("region", { name: "Machine db" }).getByRole("button", { name: "Delete" }).click();
-  browserErrors.length = 0;
   page.on("response", (response) => response.status() === 404 && notFound.push(response.url()));
   const dialog = page.getByRole("dialog", { name: "Delete db?" });
   await dialog.getByText("Rule db-closed (deny) refers to node:db").waitFor();

@@ -7,6 +7,7 @@ import {
   browserErrors,
   contextNew,
   controller,
+  errorsExpected,
   fitsWidth,
   live,
   loggedEvent,
@@ -28,11 +29,7 @@ const details = (name, on = page) => on.getByRole("region", { name: `Machine ${n
 /** Returns the error code, and clears the browser's log entry for the request. */
 async function refused(where, status) {
   const code = await where.getByRole("alert").locator("code").textContent();
-  assert(
-    browserErrors.every((complaint) => complaint.includes(status)),
-    browserErrors.join("\n"),
-  );
-  browserErrors.length = 0;
+  await errorsExpected(new RegExp(`status of ${status}`));
   return code;
 }
 

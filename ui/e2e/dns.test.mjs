@@ -12,8 +12,8 @@ import {
   live,
   loggedEvent,
   logIn,
-  menu,
   page,
+  pageOpen,
   run,
   shot,
   step,
@@ -64,7 +64,7 @@ step("an empty page explains records and split DNS", async () => {
   await page.goto(`${controller.url}#/${slug}`);
   await logIn(page, controller.user, controller.password);
   await page.getByRole("row").getByRole("link", { name: "web", exact: true }).waitFor();
-  await menu("DNS").click();
+  await pageOpen("DNS");
   await region("Records").getByText(`such as ${WIKI}`).waitFor();
   await region("Split DNS").getByText("No split DNS domains").waitFor();
   await shot("dns-empty");

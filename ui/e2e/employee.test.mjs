@@ -32,6 +32,8 @@ let ada;
 let laptop;
 let phone;
 let serverAddress;
+/** Without a route for the gateway's endpoint, the phone pings the gateway, which also replies to unapproved devices. */
+let isServerReal;
 const running = [];
 
 after(async () => {
@@ -82,7 +84,8 @@ step("the bare URL offers the provider of the only tenant", async () => {
   await until(async () => assert.equal((await api("GET", "/vrouters/edge")).state, "joined"));
   await api("PUT", `${tenant}/cvlans/office/gateway`, { vrouters: ["edge"] });
   await until(async () => assert((await api("GET", `${tenant}/gateways`)).items[0].wgPublicKey));
-  serverAddress = (await until(() => api("GET", `${tenant}/nodes/${endpoint ? "db" : "gateway"}`))).ipv4;
+  isServerReal = endpoint !== undefined;
+  serverAddress = (await until(() => api("GET", `${tenant}/nodes/${isServerReal ? "db" : "gateway"}`))).ipv4;
 
   ada = await (await contextNew(ANDROID)).newPage();
   await ada.goto(controller.url);
@@ -121,7 +124,7 @@ step("the employee adds the phone in hand and a laptop, which await approval", a
     await button("Add machine", ada).click();
     await ada.waitForURL((url) => url.protocol === "http:");
   });
-  if (phone) assert.throws(() => phone.ping(serverAddress));
+  if (phone && isServerReal) assert.throws(() => phone.ping(serverAddress));
 });
 
 step("the administrator logs in at the same URL, and approves both at once", async () => {
@@ -161,10 +164,10 @@ step("after a new route the owner replaces the outdated file, and only the new o
   await phoneShot("5-outdated");
 
   await page.goto(`${controller.url}#/acme`);
-  await page.getByText("Ask Ada to choose “New key” in My machines.").waitFor();
+  await page.getByText("Ask its owner to choose “New key” in My machines.").waitFor();
   await page.getByRole("link", { name: "pixel" }).click();
   await button("New key").click();
-  await page.getByRole("dialog").getByRole("alert").getByText("pixel belongs to Ada.").waitFor();
+  await page.getByRole("dialog").getByRole("alert").getByText("pixel belongs to ada.").waitFor();
   await button("Cancel").click();
 
   const oldPhone = phone;
@@ -204,8 +207,6 @@ step("an imported policy needs a check of guessed users, and is applied with its
   await button("Import").click();
   await page.getByRole("dialog").waitFor({ state: "detached" });
 
-  await button("Confirm").click();
-  await button("Confirm").waitFor({ state: "detached" });
   await page.getByText(/personal machines of group ops.* may reach tag db/).waitFor();
   await page.setViewportSize(PHONE);
   await fitsWidth("imported rules");
@@ -221,13 +222,11 @@ step("the owners of a tag are edited in place", async () => {
   await shot("tag-owners-edit");
   await owners.fill("user:ada");
   await owners.press("Enter");
-  await page.getByLabel("Roll back after").uncheck();
   await button("Save").click();
   await page.getByText("may be used by group ops and user ada").waitFor();
   await page.getByRole("form").waitFor({ state: "detached" });
 
   await button("Delete the owners of dev").click();
-  await page.getByLabel("Roll back after").uncheck();
   await button("Delete the owners of dev", page.getByRole("form")).click();
   await until(async () => assert.equal((await api("GET", `${tenant}/policy`)).tagOwners, undefined));
   await page.setViewportSize({ width: 1440, height: 900 });
@@ -248,9 +247,9 @@ step("the search finds a user, and evaluates questions about users and DNS recor
 
   await search.fill("ada");
   await option("basic").click();
-  await title("Ada").waitFor();
+  await title("ada").waitFor();
   await menu("Users").click();
   await title("Users").waitFor();
-  await page.getByText(/group ops · last login/).waitFor();
+  await page.getByRole("row").filter({ hasText: "ada" }).getByRole("cell", { name: "ops", exact: true }).waitFor();
   await shot("search-user");
 });

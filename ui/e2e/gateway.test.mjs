@@ -6,6 +6,7 @@ import {
   api,
   browserErrors,
   controller,
+  errorsExpected,
   fitsWidth,
   live,
   loggedEvent,
@@ -92,11 +93,7 @@ step("a site is rejected on a gateway without VPP", async () => {
   await add.getByRole("alert").getByText("vrouter_without_vpp").waitFor();
   await shot("site-refused");
   await page.keyboard.press("Escape");
-  assert(
-    browserErrors.every((complaint) => complaint.includes("409")),
-    browserErrors.join("\n"),
-  );
-  browserErrors.length = 0;
+  await errorsExpected(/status of 409/);
 });
 
 step("an existing device switches to the gateway and back", async () => {

@@ -4,6 +4,7 @@ import {
   api,
   browserErrors,
   controller,
+  errorsExpected,
   fitsWidth,
   live,
   loggedEvent,
@@ -63,11 +64,7 @@ step("members are edited while another session adds one", async () => {
   await live(group("eu").getByText("3 machines"));
   await live(loggedEvent("group eu gained node db, lost user bob"));
   // The browser logs the 412, after which the form retried.
-  assert(
-    browserErrors.every((complaint) => complaint.includes("412")),
-    browserErrors.join("\n"),
-  );
-  browserErrors.length = 0;
+  await errorsExpected(/status of 412/);
 });
 
 step("the list and a reopened form show the present members", async () => {
@@ -80,6 +77,24 @@ step("the list and a reopened form show the present members", async () => {
   await edit.getByRole("button", { name: "Save" }).click();
   await edit.waitFor({ state: "detached" });
   await live(group("eu").getByText("db, printer, web", { exact: true }));
+});
+
+step("a form does not take its revision from a list that is behind", async () => {
+  const list = (url) => url.pathname.endsWith("/groups");
+  await page.route(list, async (route) => {
+    const response = await route.fetch();
+    const { items } = await response.json();
+    await route.fulfill({ response, json: { items: items.map((item) => ({ ...item, revision: "1" })) } });
+  });
+  await api("PATCH", `/tenants/${slug}/groups/eu`, { description: "Paris" });
+  await live(group("eu").getByText("Paris", { exact: true }));
+  await group("eu").getByRole("button", { name: "Edit group eu" }).click();
+  const edit = dialog("Edit group eu");
+  await edit.getByLabel("Description").fill("Paris and Rome");
+  await edit.getByRole("button", { name: "Save" }).click();
+  await edit.waitFor({ state: "detached" });
+  await page.unrouteAll({ behavior: "wait" });
+  assert.deepEqual(browserErrors, []);
 });
 
 step("a member of a group is a link to its machine", async () => {

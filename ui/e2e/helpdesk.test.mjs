@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { axeCheck } from "./axe.mjs";
-import { api, controller, fitsWidth, logIn, menu, page, run, shot, step, title, wgKey } from "./stage.mjs";
+import { api, controller, fitsWidth, logIn, menu, page, pageOpen, run, shot, step, title, wgKey } from "./stage.mjs";
 
 const slug = `desk-${run}`;
 const tenant = `/tenants/${slug}`;
@@ -70,7 +70,7 @@ step("a server and an administrator's revocation have a reason instead of a butt
 
 step("no page in its menu is refused, or offers to create something", async () => {
   for (const name of ["Networks", "Access rules", "DNS", "Users", "API keys", "Machines"]) {
-    await menu(name).click();
+    await pageOpen(name);
     await title(name).waitFor();
     assert.equal(await button(/^(New|Add) (?!password)/).count(), 0, name);
   }

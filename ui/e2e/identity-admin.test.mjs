@@ -38,7 +38,7 @@ const button = (name, of = page) => of.getByRole("button", { name, exact: true }
 const region = (name, of = page) => of.getByRole("region", { name, exact: true });
 const userRow = (name) =>
   region("Users")
-    .getByRole("listitem")
+    .getByRole("row")
     .filter({ has: page.getByText(name, { exact: true }) });
 
 async function submit(action) {
@@ -174,7 +174,6 @@ step("deleting a rule keeps the tag owners", async () => {
   await open("/~access");
   await button("Delete smb").click();
   const form = page.getByRole("form", { name: "Delete smb" });
-  await form.getByLabel("Roll back after").uncheck();
   await button("Delete smb", form).click();
   await main().getByText("There are no allow rules").waitFor();
   assert.deepEqual((await api("GET", `${tenant}/policy`)).tagOwners.items, [{ name: "dev", owners: ["user:ada"] }]);
@@ -197,7 +196,7 @@ step("the users show their provider, second factor and machines", async () => {
   await open("/~users");
   await settled();
   await api("POST", `${tenant}/users/eve/link`, { provider: "corp", subject: "<b>eve</b>" });
-  await live(userRow("Eve").getByText("corp"));
+  await live(userRow("eve").getByText("corp"));
   assert.equal(await button("New password for eve").count(), 0);
 
   const post = await sessionOf("ada");
@@ -207,26 +206,26 @@ step("the users show their provider, second factor and machines", async () => {
   const mac = createHmac("sha1", Buffer.alloc(20)).update(counter).digest();
   const code = String((mac.readUInt32BE(mac[19] & 15) & 0x7fffffff) % 1e6).padStart(6, "0");
   await post("/me/totp", { password, secret: "A".repeat(32), code });
-  await live(userRow("Ada").getByText("TOTP"));
-  await button("1 machine").click();
-  await page.getByRole("list", { name: "Machines of ada" }).getByText("no key expiry").waitFor();
+  await live(userRow("ada").getByText("TOTP"));
+  await userRow("ada").getByRole("link", { name: "1 machine of ada" }).waitFor();
   await axeCheck(page, "users-identity", shot);
   await button("Reset the second factor of ada").click();
   await submit("Reset second factor");
-  await live(userRow("Ada").getByText("TOTP"), { state: "detached" });
+  await live(userRow("ada").getByText("TOTP"), { state: "detached" });
 });
 
 step("disabling a user names the machines, and cuts them off until the user is enabled", async () => {
   const cutOff = page.getByRole("list", { name: "Machines of ada" }).getByText("Owner disabled");
-  await button("Disable ada").click();
+  await userRow("ada").getByRole("link", { name: "ada", exact: true }).click();
+  await button("Disable").click();
   await dialog().getByText("Machines that lose their peers: laptop.").waitFor();
   await shot("user-disable");
   await submit("Disable user");
   await live(cutOff);
   await shot("user-disabled");
-  await button("Disable ada for another reason").click();
+  await button("Disable for another reason").click();
   await submit("Disable user");
-  await button("Enable ada").click();
+  await button("Enable").click();
   await submit("Enable user");
   await live(cutOff, { state: "detached" });
   await open("/~events");

@@ -12,6 +12,8 @@ const PAGES = [
   "/~access?show=groups",
   "/~rollouts",
   "/~users",
+  "/~users?show=groups",
+  "/~users?show=cluster-wide",
   "/~api-keys",
   "/~events",
 ];

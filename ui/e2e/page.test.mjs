@@ -6,12 +6,15 @@ import {
   browserErrors,
   contextNew,
   controller,
+  errorsExpected,
   fitsWidth,
   live,
   loggedEvent,
   logIn,
   menu,
   page,
+  pageOpen,
+  pagesOffered,
   run,
   settled,
   shot,
@@ -69,11 +72,7 @@ step("a wrong password shows the controller's error", async () => {
   await page.getByRole("button", { name: "Log in" }).click();
   await page.getByRole("alert").waitFor();
   // The browser logs the 401.
-  assert(
-    browserErrors.every((complaint) => complaint.includes("401")),
-    browserErrors.join("\n"),
-  );
-  browserErrors.length = 0;
+  await errorsExpected(/status of 401/);
 });
 
 step("log in", async () => {
@@ -120,11 +119,7 @@ step("an API error is shown in the open dialog", async () => {
   const code = await dialog.getByRole("alert").locator("code").textContent();
   assert.match(code, /^[a-z][a-z0-9_]+$/);
   await page.keyboard.press("Escape");
-  assert(
-    browserErrors.every((complaint) => complaint.includes("409")),
-    browserErrors.join("\n"),
-  );
-  browserErrors.length = 0;
+  await errorsExpected(/status of 409/);
 });
 
 step("a token is shown once, with the install command", async () => {
@@ -278,7 +273,7 @@ const memberRow = (name) =>
   page.getByRole("table", { name: "Cluster members" }).getByRole("row").filter({ hasText: name });
 
 step("a single controller suggests high availability", async () => {
-  await menu("Controllers").click();
+  await pageOpen("Controllers");
   await title("Controllers").waitFor();
   const quorum = page.getByRole("region", { name: "Quorum" });
   await quorum.getByText("Single controller, no high availability").waitFor();
@@ -379,11 +374,7 @@ step("the web UI reconnects after a controller restart", async () => {
   await controller.start();
   await banner.getByText("Live", { exact: true }).waitFor();
   // The browser logs requests that get no response.
-  assert(
-    browserErrors.every((complaint) => /ERR_(CONNECTION|INCOMPLETE|HTTP2|NETWORK|EMPTY)/.test(complaint)),
-    browserErrors.join("\n"),
-  );
-  browserErrors.length = 0;
+  await errorsExpected(/ERR_(CONNECTION|INCOMPLETE|HTTP2|NETWORK|EMPTY)/);
   await api("POST", `/tenants/${slug}/cvlans`, { name: "afterwards" });
   await menu("Networks").click();
   await live(page.getByRole("main").getByRole("link", { name: "afterwards" }));
@@ -403,7 +394,7 @@ step("a read-only user has no edit buttons", async () => {
   await viewer.getByRole("banner").getByText("Polling", { exact: true }).waitFor();
   assert.equal(await viewer.getByRole("button", { name: /New|Add|Delete|Revoke|Create/ }).count(), 0);
   for (const name of ["Events", "Users", "Controllers", "Vrouters"]) {
-    assert.equal(await menu(name, viewer).count(), 0, `the menu has no ${name}`);
+    assert(!(await pagesOffered(viewer)).includes(name), `the menu has no ${name}`);
   }
   await viewer.goto(`${controller.url}#/${slug}/~events`);
   await viewer.getByText("Your role cannot view events").waitFor();
@@ -519,10 +510,7 @@ step("a phone shows a node's full name, without horizontal scrolling", async () 
   // A phone has a tab bar at the bottom.
   await page.goto(`${controller.url}#/${slug}`);
   for (const name of ["Networks", "Access", "Users", "Events", "Machines"]) {
-    if (["Users", "Events"].includes(name)) {
-      await page.getByRole("button", { name: "More" }).click();
-      await page.getByRole("dialog", { name: "More pages" }).getByRole("link", { name }).click();
-    } else await menu(name).click();
+    await pageOpen(name);
     await title(name === "Access" ? "Access rules" : name).waitFor();
     await fitsWidth(name);
     await shot(`phone-${name.toLowerCase()}`);

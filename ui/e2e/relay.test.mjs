@@ -1,7 +1,7 @@
 /** The stand-alone relays of the Controllers page. */
 import assert from "node:assert/strict";
 import { axeCheck } from "./axe.mjs";
-import { api, controller, logIn, menu, page, shot, step } from "./stage.mjs";
+import { api, controller, logIn, page, pageOpen, shot, step } from "./stage.mjs";
 
 const button = (name, of = page) => of.getByRole("button", { name, exact: true });
 const dialog = () => page.getByRole("dialog");
@@ -10,7 +10,7 @@ const section = () => page.getByRole("region", { name: "Stand-alone relays", exa
 step("a new relay shows its commands once, and its state is unknown", async () => {
   await page.goto(controller.url);
   await logIn(page, controller.user, controller.password);
-  await menu("Controllers").click();
+  await pageOpen("Controllers");
   await button("Add relay", section()).click();
   await dialog().getByLabel("Name").fill("fra");
   await dialog().getByLabel("Endpoints").fill("192.0.2.1, [2001:db8::1]:3478");

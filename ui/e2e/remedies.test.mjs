@@ -92,7 +92,6 @@ step("a device gets an exit node, and loses it again", async () => {
 step("approvers are added, edited and deleted", async () => {
   const form = page.getByRole("region", { name: "Automatic approval" }).getByRole("form");
   const save = async (action) => {
-    await form.getByRole("checkbox", { name: "Roll back" }).uncheck();
     await submit(action, form);
     return (await api("GET", `${path}/policy`)).autoApprovers?.items;
   };
@@ -121,7 +120,6 @@ step("a superadmin opens a policy file above the limit of tenants", async () => 
     .getByLabel("Open a file")
     .setInputFiles({ name: "acl", mimeType: "text/plain", buffer: Buffer.from(text) });
   await press("Preview");
-  await dialog().getByRole("checkbox", { name: "Roll back" }).uncheck();
   await submit("Import");
   assert.deepEqual((await api("GET", `${path}/policy`)).rules[0].to, ["tag:db"]);
 });

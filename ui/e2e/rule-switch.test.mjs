@@ -11,7 +11,6 @@ async function submit(button, action, fields = {}) {
   await page.getByRole("button", { name: button }).click();
   const form = page.getByRole("form", { name: action });
   for (const [label, value] of Object.entries(fields)) await form.getByLabel(label, { exact: true }).fill(value);
-  await form.getByRole("checkbox", { name: "Roll back" }).uncheck();
   await form.getByRole("button", { name: action }).click();
   await form.waitFor({ state: "detached" });
 }

@@ -25,7 +25,7 @@ step("the list of machines is saved", async () => {
   await page.goto(`${controller.url}#/main`);
   await logIn(page, "ann.lee", PASSWORD, "main");
   await page.getByRole("banner").getByText("Live", { exact: true }).waitFor();
-  await page.getByText("7 of 7 online").waitFor();
+  await page.getByText("7 of 8 online, 1 inactive").waitFor();
   await pictureSave("web-ui");
 });
 

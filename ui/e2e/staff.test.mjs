@@ -196,7 +196,7 @@ step("a link that cannot take effect is refused, and its remedy works", async ()
   provider.setAccount("sub-hal", { email: "hal@example.com", email_verified: true });
   await singleSignOn("sub-hal");
   const linkHal = async () => {
-    await userOpen("Hal");
+    await userOpen("hal");
     await button("Link to a provider").click();
     await dialog().getByLabel("Address").fill("hal@example.com");
     await button("Link user").click();

@@ -58,6 +58,58 @@ export const wgKey = () => Buffer.from(crypto.getRandomValues(new Uint8Array(32)
 export const menu = (name, of = page) =>
   of.getByRole("navigation", { name: "Pages" }).getByRole("link", { name: new RegExp(`^${name}\\b`) });
 
+/** Follows a link of a menu, or of its "More". Links move between the two while the page loads. */
+const follow = (navigation, name) =>
+  until(async () => {
+    const isVisible = await navigation.evaluate((element, text) => {
+      const link = [...element.querySelectorAll("a")].find(({ textContent }) => textContent.startsWith(text));
+      (link ?? element.querySelector("[aria-haspopup]")).click();
+      return link !== undefined;
+    }, name);
+    if (isVisible) return;
+
+    const more = navigation.page().getByRole("dialog", { name: /^More / });
+    await more.waitFor();
+    const link = more.getByRole("link", { name: new RegExp(`^${name}\\b`) });
+    const isListed = (await link.count()) > 0;
+    await (isListed ? link : more.getByRole("button", { name: "Close" })).click();
+    await more.waitFor({ state: "detached" });
+    assert(isListed, `no link to ${name}`);
+  });
+
+export const pageOpen = (name, of = page) => follow(of.getByRole("navigation", { name: "Pages" }), name);
+
+/** Opens a tab of the Access rules page. */
+export const tabOpen = (name) => follow(page.getByRole("navigation", { name: "Policy sections" }), name);
+
+/** The titles of the pages that the menu offers, including those behind "More". */
+export async function pagesOffered(of = page) {
+  const navigation = of.getByRole("navigation", { name: "Pages" });
+  const more = of.getByRole("dialog", { name: "More pages" });
+  await menu("Machines", of).waitFor();
+  const visible = await navigation.evaluate((element) => {
+    element.querySelector("[aria-haspopup]").click();
+    return element.textContent;
+  });
+  const others = await more.textContent();
+  await more.getByRole("button", { name: "Close" }).click();
+  return visible + others;
+}
+
+/** Waits until the browser has logged a failure that a step has provoked, and forgets it. Any other error fails. */
+export async function errorsExpected(pattern) {
+  await until(() =>
+    assert(
+      browserErrors.some((error) => pattern.test(error)),
+      `the browser has not logged ${pattern}`,
+    ),
+  );
+  assert.deepEqual(
+    browserErrors.splice(0).filter((error) => !pattern.test(error)),
+    [],
+  );
+}
+
 export const title = (name, of = page) => of.getByRole("heading", { name, level: 1, exact: true });
 
 export async function tenantNew() {

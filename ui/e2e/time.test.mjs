@@ -12,10 +12,12 @@ import {
   logIn,
   menu,
   page,
+  pageOpen,
   run,
   settled,
   shot,
   step,
+  tabOpen,
   title,
   wgKey,
 } from "./stage.mjs";
@@ -104,7 +106,7 @@ step("every page shows the moment, also after a reload, and offers no edit", asy
   const reads = await readsOf(async () => {
     await page.reload();
     for (const name of ["Networks", "Rollouts", "Users", "API keys", "Vrouters", "Access rules", "Machines"]) {
-      await menu(name).click();
+      await pageOpen(name);
       await title(name).waitFor();
       await settled();
       assert.equal(Number(moment()), Number(before) - 1, name);
@@ -119,7 +121,7 @@ step("every page shows the moment, also after a reload, and offers no edit", asy
   await machine("printer").waitFor();
   await machine("web").waitFor();
   pastUrl = page.url();
-  await menu("Controllers").click();
+  await pageOpen("Controllers");
   await title("The cluster status has no history").waitFor();
   await page.goBack();
 });
@@ -148,7 +150,7 @@ step("the deleted device is restored from the list of differences", async () => 
 
 step("a revert plans again after a conflict, and awaits confirmation", async () => {
   await menu("Access rules").click();
-  await page.getByRole("navigation", { name: "Policy sections" }).getByRole("link", { name: "History" }).click();
+  await tabOpen("History");
   await page.getByRole("article").filter({ hasText: "migration" }).getByRole("button", { name: "Revert" }).click();
   const dialog = page.getByRole("dialog", { name: /^Revert change/ });
   await region("Preview", dialog).getByText("www loses access to db").waitFor();

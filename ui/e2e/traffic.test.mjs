@@ -14,6 +14,7 @@ import {
   menu,
   origin,
   page,
+  pageOpen,
   settled,
   shot,
   step,
@@ -39,7 +40,7 @@ step("the empty page turns flow logs on", async () => {
   await companyCreate();
   await open("main");
   await logIn(page, controller.user, controller.password);
-  await menu("Traffic").click();
+  await pageOpen("Traffic");
   await button("Turn on in office…").waitFor();
   await shot("traffic-off");
   await button("Turn on in office…").click();
@@ -60,8 +61,9 @@ step("the keyboard leads from a denied line to its flows, and to a rule that wou
   await shot("traffic-line");
   await button("New rule for this traffic").press("Enter");
   await button("Remove tag:db").waitFor();
-  await region("Recorded traffic").getByText("Allows bobs-thinkpad (Bob Okafor) to db on tcp/5432").waitFor();
-  await page.getByLabel("Roll back after").uncheck();
+  await region("Recorded traffic")
+    .getByText(/Allows bobs-thinkpad of .Bob Okafor. \(bob\.okafor\) to db on tcp\/5432/)
+    .waitFor();
   await button("Add rule").click();
   await page.waitForURL(/~access$/);
 });
@@ -76,7 +78,7 @@ step("a rule shows its last use, and what its deletion would block", async () =>
 
 step("the table has pages, and its filters are in the URL", async () => {
   await flowsReport(Array.from({ length: 55 }, (_, at) => ["carlas-pixel", "nas", 8000 + at, 1]));
-  await menu("Traffic").click();
+  await pageOpen("Traffic");
   await region("Filters").getByLabel("Destination").fill("nas");
   await page.keyboard.press("Enter");
   await region("Filters").getByLabel("Verdict").selectOption("deny");
@@ -136,14 +138,15 @@ step("the suggested rules replace one that allows everything", async () => {
     .getByRole("checkbox", { name: /tcp\/445/ })
     .all())
     await box.uncheck();
-  await region("Recorded traffic").getByText("Blocks bobs-thinkpad (Bob Okafor) to nas on tcp/445").waitFor();
+  await region("Recorded traffic")
+    .getByText(/Blocks bobs-thinkpad of .* to nas on tcp\/445/)
+    .waitFor();
   await button("Apply").click();
   await region("Allow rules").getByText("tcp/5432").waitFor();
   assert.equal(await region("Allow rules").getByText("tcp/445").count(), 0);
 });
 
 step("a replay sums a scan, and pages through its probes", async () => {
-  await api("POST", "/tenants/main/policy/confirm", {});
   await flowsReport(Array.from({ length: 95 }, (_, at) => ["carlas-pixel", "nas", 8100 + at, 1]));
   await api("PUT", "/tenants/main/policy", {
     rules: [

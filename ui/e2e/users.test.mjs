@@ -12,6 +12,7 @@ import {
   loginSubmit,
   menu,
   page,
+  pagesOffered,
   run,
   shot,
   step,
@@ -30,7 +31,7 @@ let password;
 
 const users = (of = page) => of.getByRole("region", { name: "Users", exact: true });
 const everywhere = () => page.getByRole("region", { name: "Cluster-wide users" });
-const userRow = (name, of = page) => users(of).getByRole("listitem").filter({ hasText: name });
+const userRow = (name, of = page) => users(of).getByRole("row").filter({ hasText: name });
 const dialog = (name) => page.getByRole("dialog", { name });
 
 const ended = () => theirs.getByText("Your session has ended").waitFor();
@@ -73,7 +74,7 @@ step("a tenant administrator sees the tenant's users but not the cluster", async
   await logIn(theirs, "eve", password, slug);
   await menu("Users", theirs).click();
   await userRow("eve", theirs).getByText("you", { exact: true }).waitFor();
-  assert.equal(await menu("Controllers", theirs).count(), 0);
+  assert.doesNotMatch(await pagesOffered(theirs), /Controllers/);
   await userRow("eve", theirs).getByRole("button", { name: "Delete eve" }).click();
   await theirs.getByRole("dialog").getByText("This is your own account").waitFor();
   await theirs.keyboard.press("Escape");
@@ -165,6 +166,7 @@ step("a deleted user is logged out and cannot log in", async () => {
 step("the last superadmin cannot be deleted", async () => {
   // An external controller may have other superadmins.
   if (!controller.kill) return;
+  await page.getByRole("link", { name: "Cluster-wide users" }).click();
   await everywhere()
     .getByRole("button", { name: `Delete ${controller.user}` })
     .click();
@@ -182,7 +184,7 @@ step("a cluster-wide user is created, and a superadmin changes their password", 
   await create.getByLabel("Name").fill("watcher");
   await create.getByRole("button", { name: "Create user" }).click();
   await dialog("watcher can log in").getByRole("button", { name: "Done" }).click();
-  await live(everywhere().getByRole("listitem").filter({ hasText: "watcher" }).getByText("auditor"));
+  await live(everywhere().getByRole("row").filter({ hasText: "watcher" }).getByText("auditor"));
 
   await everywhere().getByRole("button", { name: "Change your password" }).click();
   const own = dialog("Change your password");
@@ -194,7 +196,7 @@ step("a cluster-wide user is created, and a superadmin changes their password", 
   // It ends the other sessions of the user.
   await eventsPage.getByText("Your session has ended").waitFor();
   await page.reload();
-  await everywhere().getByText("Watcher", { exact: true }).waitFor();
+  await everywhere().getByText("watcher", { exact: true }).waitFor();
   await page.goto(`${controller.url}#/~events`);
   await live(loggedEvent("has a new password", page));
 });

@@ -6,7 +6,7 @@ import { createServer } from "node:http";
 import { text } from "node:stream/consumers";
 import { after } from "node:test";
 import { axeCheck } from "./axe.mjs";
-import { api, controller, fitsWidth, logIn, menu, page, run, shot, step } from "./stage.mjs";
+import { api, controller, fitsWidth, logIn, page, pageOpen, run, shot, step } from "./stage.mjs";
 
 const slug = `hooks-${run}`;
 let secret = "";
@@ -36,7 +36,7 @@ step("a new webhook shows its secret once, and never its URL", async () => {
   await api("POST", "/tenants", { slug });
   await page.goto(`${controller.url}#/${slug}`);
   await logIn(page, controller.user, controller.password);
-  await menu("Webhooks").click();
+  await pageOpen("Webhooks");
   await press("New webhook");
   await dialog().getByLabel("Name").fill("chat");
   await dialog().getByLabel("URL", { exact: true }).fill(`http://127.0.0.1:${receiver.address().port}/hush`);

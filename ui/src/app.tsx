@@ -31,6 +31,7 @@ import { Navigation, pageOf } from "./features/nav";
 import { isOwnPage } from "./features/own/model";
 import { OwnPages } from "./features/own/pages";
 import { Router } from "./features/router";
+import { StatusReport } from "./features/status/report";
 import { Header } from "./features/system/header";
 import { lastTenant, lastTenantSet } from "./features/tenant/landing";
 import { useTenants } from "./features/tenant/model";
@@ -39,7 +40,8 @@ import { Differences } from "./features/time/differences";
 import { barIsOpen } from "./features/time/state";
 import { MomentFailed } from "./features/time/unavailable";
 import { InView, useView, viewShow } from "./features/time/view";
-import { mayReadLog } from "./features/user/model";
+import { mayReadCluster, mayReadLog } from "./features/user/model";
+import { useDisplayNamesShared } from "./features/user/names";
 import { useIsHeld } from "./kit/hold";
 import { dialogOpen, OpenDialog } from "./kit/open";
 import { Skeleton } from "./kit/panel";
@@ -172,22 +174,23 @@ function Main({ children }: { children: ReactNode }) {
 function Body({ user, route, past }: { user: User; route: Route; past: Past | undefined }) {
   const tenant = useTenant(route);
   const isOpen = tenant?.slug === route.tenant;
+  const hasVerdict = tenant && isOpen && !past && !route.node && pageOf(route) === "machines";
+  useDisplayNamesShared(user, tenant);
   useEffect(() => {
     if (tenant && isOpen) lastTenantSet(tenant.slug);
   }, [tenant, isOpen]);
   return (
     <>
       <FailoverBanner user={user} />
-      {pageOf(route) !== "controllers" && (
-        <ClusterAlertBanner user={user} includeWarnings={pageOf(route) === "machines"} />
-      )}
-      {tenant && isOpen && ["machines", "access"].includes(pageOf(route)) && <FailingTests tenant={tenant} />}
+      {pageOf(route) !== "controllers" && !hasVerdict && <ClusterAlertBanner user={user} />}
+      {tenant && isOpen && pageOf(route) === "access" && <FailingTests tenant={tenant} />}
       <NoticeBanner key={route.tenant} />
       {tenant && <PendingBanner key={tenant.id} {...{ user, tenant }} />}
       <div className="flex min-h-0 flex-1 phone:flex-col">
         <Navigation {...{ user, tenant, route }} onHelp={help} />
         <Main>
           {past && tenant && isOpen && <Differences {...{ user, tenant, past, route }} />}
+          {hasVerdict && <StatusReport tenant={tenant} mayReadCluster={mayReadCluster(user)} />}
           <Router {...{ user, route }} />
         </Main>
       </div>

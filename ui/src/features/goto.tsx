@@ -4,9 +4,10 @@ import type { Tenant, User } from "../api/types";
 import * as api from "../gen/api";
 import { Dialog } from "../kit/dialog";
 import { count } from "../lib/format";
-import { ROUTE_CLUSTER, ROUTE_VROUTERS, routeGo, routeHref } from "../lib/route";
+import { routeGo } from "../lib/route";
 import { listQuery } from "../live/queries";
 import { useQuestionResult } from "./access/question-result";
+import { tabsOf } from "./access/tabs";
 import { CVLANS_MAX } from "./cvlan/model";
 import { useDnsTargets } from "./dns/links";
 import {
@@ -20,17 +21,23 @@ import {
   tenantTarget,
 } from "./find";
 import { nodesFind } from "./node/api";
+import { pagesListed } from "./registry";
 import { useTenants } from "./tenant/model";
-import { mayReadCluster } from "./user/model";
+import { mayReadUsers } from "./user/model";
 import { useUserTargets } from "./user/targets";
+import { userTabsOf } from "./user/view";
 
 /** Debounce interval. */
 const DEBOUNCE_MS = 150;
 
-const clusterPages = (): Target[] => [
-  { kind: "page", name: "Controllers", more: "cluster, members, quorum, log", href: routeHref(ROUTE_CLUSTER) },
-  { kind: "page", name: "Vrouters", more: "gateways", href: routeHref(ROUTE_VROUTERS) },
-];
+/** Every page and tab that the user may open, including those behind "More". */
+function pageTargets(user: User, tenant: Tenant | undefined): Target[] {
+  const accessTabs = tenant ? tabsOf(user, tenant).filter(({ name }) => name !== "rules") : [];
+  const userTabs = tenant && mayReadUsers(user, tenant.id) ? userTabsOf(user, tenant).slice(1) : [];
+  // Groups are a tab of two pages.
+  const byTitle = new Map([...pagesListed(user, tenant), ...accessTabs, ...userTabs].map((page) => [page.title, page]));
+  return [...byTitle.values()].map(({ title, about, href }) => ({ kind: "page", name: title, more: about, href }));
+}
 
 const sourcesOf = (client: QueryClient, signal: AbortSignal): Sources => ({
   cvlans: async ({ id }) =>
@@ -68,7 +75,7 @@ interface GoToProps {
   onClose: () => void;
 }
 
-/** The Ctrl+K dialog. It searches tenants, networks, machines and the open tenant's users and DNS names, and checks connectivity. */
+/** The Ctrl+K dialog. It searches pages, tenants, networks, machines and the open tenant's users and DNS names, and checks connectivity. */
 export function GoTo({ user, tenant, onClose }: GoToProps) {
   const tenants = useTenants().data?.items;
   const [text, setText] = useState("");
@@ -77,11 +84,19 @@ export function GoTo({ user, tenant, onClose }: GoToProps) {
   const answer = useQuestionResult(tenant, text);
   const progress = useFound(answer ? "" : text, tenants);
   const parts = partsOf(text);
-  const places = [...(mayReadCluster(user) ? clusterPages() : []), ...(tenants ?? []).map(tenantTarget)];
   const matching = (all: readonly Target[]) => all.filter((target) => targetMatches(target, parts));
   const dns = useDnsTargets(tenant);
   const users = useUserTargets(user, tenant);
-  const found = [...matching(places), ...(progress?.targets ?? []), ...(progress ? matching([...users, ...dns]) : [])];
+  const pages = pageTargets(user, tenant);
+  // "web" must lead to the machine web, not to Webhooks. So only a page's whole name comes first.
+  const isNamed = ({ name }: Target) => name.toLowerCase() === parts.join(" ");
+  const others = pages.filter((page) => !isNamed(page));
+  const found = [
+    ...pages.filter(isNamed),
+    ...matching((tenants ?? []).map(tenantTarget)),
+    ...(progress ? [...progress.targets, ...matching([...users, ...dns])] : []),
+    ...(progress || parts.length === 0 || tenants?.length === 0 ? matching(others) : []),
+  ];
   const targets = answer?.targets ?? found;
   const shown = targets.slice(0, TARGETS_MAX);
 
@@ -183,7 +198,7 @@ function Status({ progress, tenants = [], asked, found }: StatusProps) {
   const { responded = 0, failed = 0 } = progress ?? {};
   const done = responded + failed === tenants.length;
   const statusText = () => {
-    if (!asked) return "Search machines, users and DNS names, or ask: who can reach db?";
+    if (!asked) return "Search machines, users, DNS names and pages, or ask: who can reach db?";
     if (found >= TARGETS_MAX) return `Showing the first ${TARGETS_MAX} results. Type more to narrow the search.`;
     if (!done) return `Searching… ${count(responded + failed)} of ${count(tenants.length)} tenants.`;
     if (failed > 0) return `${count(failed)} of ${count(tenants.length)} tenants could not be searched.`;

@@ -1,4 +1,4 @@
-/** Groups: named sets of a tenant's nodes and users, shown on the Access rules page. */
+/** Groups: named sets of a tenant's nodes and users, shown on the Users and Access rules pages. */
 import { useQueryClient } from "@tanstack/react-query";
 import { useId, useState } from "react";
 import { call, pathOf } from "../api/call";
@@ -13,6 +13,7 @@ import { Field } from "../kit/field";
 import { Icon } from "../kit/icon";
 import { dialogOpen } from "../kit/open";
 import { Pill, Skeleton } from "../kit/panel";
+import { type UserFinder, UserName, userText, useUserFinder } from "../kit/person";
 import { type Pickable, Picker } from "../kit/picker";
 import { ProblemBox } from "../kit/problem";
 import { count, plural } from "../lib/format";
@@ -82,7 +83,11 @@ function GroupFields({ user, tenant, draft, set, picked, onPick, withUsers = tru
       more: nodeHint(node),
     }));
   const findUsers = async (text: string, signal: AbortSignal) =>
-    (await usersFind(tenant.id, text, PICKED_FROM, signal)).map(({ id, name, role }) => ({ id, name, more: role }));
+    (await usersFind(tenant.id, text, PICKED_FROM, signal)).map(({ id, name, displayName, role }) => ({
+      id,
+      name,
+      more: displayName ?? role,
+    }));
   return (
     <>
       <Field
@@ -167,10 +172,13 @@ function GroupCreateDialog({ user, tenant, onClose }: DialogProps) {
 }
 
 function GroupEditDialog({ group, ...props }: DialogProps & { group: Group }) {
-  // The form keeps its first members, so they must not come from the cache.
+  // The form keeps its first members and revision, so they must not come from the cache. The list of groups can also
+  // have the newest members beside an older revision, while the controller's SQL view is behind.
   const key = ["group-edit", group.id, useId()];
-  const { data, error } = useCall(key, api.groupMemberList, groupParams(group), { gcTime: 0 });
-  if (data) return <GroupEditForm {...props} group={group} members={data.items} />;
+  const stored = useCall([...key, "group"], api.groupGet, groupParams(group), { gcTime: 0 });
+  const members = useCall([...key, "members"], api.groupMemberList, groupParams(group), { gcTime: 0 });
+  if (stored.data && members.data) return <GroupEditForm {...props} group={stored.data} members={members.data.items} />;
+  const error = stored.error ?? members.error;
   return (
     <Dialog title={`Edit group ${group.name}`} onClose={props.onClose}>
       {error ? <ProblemBox error={error} /> : <Skeleton />}
@@ -278,9 +286,11 @@ const sizeOf = ({ nodes, users }: Group) =>
   [nodes > 0 && plural(nodes, "machine"), users > 0 && plural(users, "user")].filter(Boolean).join(" and ") ||
   "no members";
 
-function memberSummary({ nodes, users, memberNames = [] }: Group): string {
+function memberSummary({ nodes, users, memberNames = [] }: Group, findUser: UserFinder): string {
   const more = nodes + users - memberNames.length;
-  return memberNames.join(", ") + (more > 0 && memberNames.length > 0 ? ` and ${count(more)} more` : "");
+  // The users come first.
+  const names = memberNames.map((name, at) => (at < users ? userText(findUser(name)) : name));
+  return names.join(", ") + (more > 0 && memberNames.length > 0 ? ` and ${count(more)} more` : "");
 }
 
 export function GroupSection({ user, tenant }: SectionProps) {
@@ -329,6 +339,7 @@ interface LineProps extends SectionProps {
 
 function GroupLine({ user, tenant, group, mayWrite }: LineProps) {
   const [open, setOpen] = useState(false);
+  const findUser = useUserFinder();
   const { name, description, source } = group;
   const edit = () => dialogOpen((close) => <GroupEditDialog {...{ user, tenant, group }} onClose={close} />);
   const remove = () => dialogOpen((close) => <GroupDeleteDialog group={group} onClose={close} />);
@@ -352,7 +363,7 @@ function GroupLine({ user, tenant, group, mayWrite }: LineProps) {
               </Pill>
             )}
             {description && <bdi className="block text-left text-xs wrap-anywhere text-muted">{description}</bdi>}
-            {!open && <span className="block text-xs wrap-anywhere">{memberSummary(group)}</span>}
+            {!open && <span className="block text-xs wrap-anywhere">{memberSummary(group, findUser)}</span>}
           </span>
         </button>
         {mayWrite && (
@@ -380,7 +391,7 @@ function Members({ tenant, group }: { tenant: Tenant; group: Group }) {
             </a>
           ) : (
             <>
-              {name} <span className="text-xs text-muted">{kind}</span>
+              <UserName login={name} id={id} /> <span className="text-xs text-muted">{kind}</span>
             </>
           )}
         </li>

@@ -1,26 +1,30 @@
-/** The sidebar, and the tab bar on phones. A mark indicates that a page needs attention. */
+/** The sidebar, and the tab bar on phones. They show the pages that the installation uses; "More" lists the others. */
 import type { ReactNode } from "react";
 import type { Tenant, User } from "../api/types";
-import { Dialog } from "../kit/dialog";
 import { Icon } from "../kit/icon";
-import { dialogOpen } from "../kit/open";
+import { moreOpen } from "../kit/more";
 import { StateMark, type Tone, toneCompare, toneNeedsAttention } from "../kit/state";
 import { count } from "../lib/format";
 import { useNow } from "../lib/hooks";
-import { type Route, routeHref } from "../lib/route";
+import type { Route } from "../lib/route";
+import { shortlist } from "../lib/shortlist";
 import { usePolicy } from "./access/api";
 import { failingText } from "./access/words";
-import { rangeAlert, useCvlans } from "./cvlan/model";
+import { useApiKeys } from "./api-key/model";
+import { hasFlowLogs, rangeAlert, useCvlans } from "./cvlan/model";
+import { useDomains, useRecords } from "./dns/model";
 import { useMachines } from "./machines/api";
 import { alertsCount, alertsOf, worstOf } from "./member/alerts";
 import { usePaths } from "./network/api";
 import { worstPath } from "./network/paths";
 import type { Page } from "./noun";
-import { PAGE_NAMES, PAGES, type PageName, pageNamed } from "./registry";
+import { type PageName, pageNamed, pagesListed } from "./registry";
 import { useRollouts } from "./rollout/model";
 import { useCluster } from "./system/api";
-import { mayManageNetworks, mayReadCluster } from "./user/model";
+import { useTenants } from "./tenant/model";
+import { mayManageNetworks, mayReadCluster, mayReadLog, mayReadUsers } from "./user/model";
 import { useVrouters } from "./vrouter/model";
+import { useWebhooks } from "./webhook/model";
 
 /** The menu entry that a route belongs to. */
 export function pageOf({ tenant, cvlan, node }: Route): PageName {
@@ -38,12 +42,14 @@ interface Mark {
 interface Status {
   /** The number of things on the page. A mark hides it, because it would read as the number of faults. */
   figure?: string;
+  /** The page needs attention. */
   mark?: Mark | undefined;
+  isUsed?: boolean | undefined;
 }
 
 type Statuses = Partial<Record<PageName, Status>>;
 
-interface Item extends Status, Pick<Page, "title" | "shortTitle" | "icon" | "scope"> {
+interface Item extends Status, Pick<Page, "title" | "shortTitle" | "about" | "isEssential" | "icon"> {
   name: PageName;
   href: string;
 }
@@ -62,9 +68,10 @@ function useTenantStatuses(user: User, tenant: Tenant | undefined): Statuses {
   const unconfirmed =
     confirmBy && mayManageNetworks(user) ? attentionMark("warn", "a change is awaiting confirmation") : undefined;
   const worst = worstPath(usePaths(tenant?.id ?? ""));
+  const cvlans = useCvlans(tenant?.id ?? "").data?.items ?? [];
   const networkMarks = [
     worst && attentionMark(worst.tone, `${worst.name || worst.target}: ${worst.text}`),
-    ...(useCvlans(tenant?.id ?? "").data?.items ?? []).map((cvlan) => {
+    ...cvlans.map((cvlan) => {
       const alert = rangeAlert(cvlan);
       return alert && attentionMark(alert.tone, `${cvlan.name}: ${alert.text}`);
     }),
@@ -92,6 +99,19 @@ function useTenantStatuses(user: User, tenant: Tenant | undefined): Statuses {
       mark: failingTests ? { tone: "bad", label: failingText(failingTests), total: failingTests } : unconfirmed,
     },
     rollouts: { mark: rollout?.state === "running" ? { tone: "wait", label: "a rollout is running" } : undefined },
+    traffic: { isUsed: cvlans.some(hasFlowLogs) },
+  };
+}
+
+const hasItems = (...queries: { data: { items: readonly unknown[] } | undefined }[]) => ({
+  isUsed: queries.some(({ data }) => Boolean(data?.items.length)),
+});
+
+function useListStatuses(user: User, tenantId: string): Statuses {
+  return {
+    dns: hasItems(useRecords(tenantId), useDomains(tenantId)),
+    "api-keys": hasItems(useApiKeys(tenantId, mayReadUsers(user, tenantId))),
+    webhooks: hasItems(useWebhooks(mayReadLog(user) ? tenantId : "", false)),
   };
 }
 
@@ -105,10 +125,13 @@ function useClusterStatuses(user: User): Statuses {
   const silent = vrouters.filter(({ online }) => online === false).map(({ name }) => name);
   return {
     controllers: {
+      isUsed: cluster && cluster.members.length > 1,
       figure: cluster && count(cluster.members.length),
       mark: tone && tone !== "note" ? { tone, label: alertsCount(alerts) } : undefined,
     },
     vrouters: {
+      // `cvlan-api setup` creates the first one.
+      isUsed: vrouters.length > 1,
       figure: figureOf(vrouters.length),
       mark:
         silent.length > 0 ? { tone: "bad", label: `${silent.join(", ")} offline`, total: silent.length } : undefined,
@@ -117,19 +140,18 @@ function useClusterStatuses(user: User): Statuses {
 }
 
 function useItems(user: User, tenant: Tenant | undefined): Item[] {
-  const statuses = { ...useTenantStatuses(user, tenant), ...useClusterStatuses(user) };
-  return PAGE_NAMES.flatMap((name) => {
-    const page = PAGES[name];
-    const isListed = page.isListed?.(user, tenant?.id ?? "") ?? true;
-    if (!isListed || (page.scope === "tenant" && !tenant)) return [];
-
-    const href = tenant && page.scope !== "cluster" ? routeHref(tenant.slug, page.route) : routeHref(page.route);
-    return [{ ...page, ...statuses[name], name, href }];
-  });
+  const statuses = {
+    ...useTenantStatuses(user, tenant),
+    ...useListStatuses(user, tenant?.id ?? ""),
+    ...useClusterStatuses(user),
+  };
+  return pagesListed(user, tenant).map((page) => ({ ...page, ...statuses[page.name] }));
 }
 
-/** Maximum number of tabs on a phone. */
-const TABS_MAX = 5;
+/** Maximum number of pages beside "More", with one tenant and one controller. */
+const LINES_MAX = 7;
+/** The same on a phone. */
+const TABS_MAX = 4;
 
 interface NavProps {
   user: User;
@@ -140,17 +162,23 @@ interface NavProps {
 
 export function Navigation({ user, tenant, route, onHelp }: NavProps) {
   const items = useItems(user, tenant);
-  const pages = items.filter(({ scope }) => scope !== "cluster");
-  const cluster = items.filter(({ scope }) => scope === "cluster");
-  const tabCount = items.length > TABS_MAX ? TABS_MAX - 1 : TABS_MAX;
   const here = pageOf(route);
-  const line = (item: Item) => <Line key={item.name} item={item} current={item.name === here} />;
+  const tenants = useTenants().data?.items ?? [];
+  const isLarge = tenants.length > 1 || items.some(({ name, isUsed }) => name === "controllers" && isUsed);
+  const reasonOf = ({ name, isEssential, mark, isUsed = false }: Item) => {
+    if (isEssential) return "essential";
+    if (name === here) return "current";
+    return mark ? "attention" : isUsed && "used";
+  };
+  const lines = shortlist(items, reasonOf, isLarge ? items.length : LINES_MAX);
+  const tabs = shortlist(items, reasonOf, TABS_MAX);
   return (
     <>
       <nav aria-label="Pages" className="flex w-52 shrink-0 flex-col gap-0.5 overflow-auto border-r p-2.5 phone:hidden">
-        {pages.map(line)}
-        {cluster.length > 0 && <h2 className="label mt-4 mb-1 px-2.5">Cluster</h2>}
-        {cluster.map(line)}
+        {lines.shown.map((item) => (
+          <Line key={item.name} item={item} current={item.name === here} />
+        ))}
+        {lines.rest.length > 0 && <MoreLine items={lines.rest} />}
         <button
           type="button"
           className="mt-auto rounded-md px-2.5 py-1.5 text-left text-xs text-muted hover:bg-raised touch:hidden"
@@ -163,10 +191,10 @@ export function Navigation({ user, tenant, route, onHelp }: NavProps) {
         aria-label="Pages"
         className="order-last grid h-13 shrink-0 auto-cols-fr grid-flow-col border-t bg-panel not-phone:hidden"
       >
-        {items.slice(0, tabCount).map((item) => (
+        {tabs.shown.map((item) => (
           <Tab key={item.name} item={item} current={item.name === here} />
         ))}
-        {tabCount < items.length && <MoreTab items={items.slice(tabCount)} here={here} />}
+        {tabs.rest.length > 0 && <MoreTab items={tabs.rest} here={here} />}
       </nav>
     </>
   );
@@ -175,34 +203,46 @@ export function Navigation({ user, tenant, route, onHelp }: NavProps) {
 const Marked = ({ mark, className }: { mark: Mark | undefined; className?: string }): ReactNode =>
   mark && <StateMark tone={mark.tone} label={mark.label} className={`size-3 ${className ?? ""}`} />;
 
-function Line({
-  item: { title, icon, href, figure, mark },
-  current,
-  onClick,
-}: {
-  item: Item;
-  current: boolean;
-  onClick?: () => void;
-}) {
+function ItemStatus({ figure, mark }: Status) {
   return (
-    <a
-      onClick={onClick}
-      href={href}
-      aria-current={current ? "page" : undefined}
-      className={`flex h-8.5 shrink-0 items-center gap-2.5 rounded-md px-2.5 font-medium touch:h-10 ${current ? "bg-wash text-accent" : "hover:bg-raised"}`}
-    >
+    <span className="ml-auto flex items-center gap-1.5 text-xs font-normal text-muted">
+      <Marked mark={mark} />
+      {!mark && <span className="num">{figure}</span>}
+      {mark?.total && (
+        <span aria-hidden="true" className="num font-semibold text-text">
+          {count(mark.total)}
+        </span>
+      )}
+    </span>
+  );
+}
+
+const lineClasses = (current: boolean) =>
+  `flex h-8.5 shrink-0 items-center gap-2.5 rounded-md px-2.5 font-medium touch:h-10 ${current ? "bg-wash text-accent" : "hover:bg-raised"}`;
+
+function Line({ item: { title, icon, href, ...status }, current }: { item: Item; current: boolean }) {
+  return (
+    <a href={href} aria-current={current ? "page" : undefined} className={lineClasses(current)}>
       <Icon name={icon} className={current ? "" : "text-muted"} />
       {title}
-      <span className="ml-auto flex items-center gap-1.5 text-xs font-normal text-muted">
-        <Marked mark={mark} />
-        {!mark && <span className="num">{figure}</span>}
-        {mark?.total && (
-          <span aria-hidden="true" className="num font-semibold text-text">
-            {count(mark.total)}
-          </span>
-        )}
-      </span>
+      <ItemStatus {...status} />
     </a>
+  );
+}
+
+const morePagesOpen = (items: readonly Item[]) =>
+  moreOpen(
+    "More pages",
+    items.map((item) => ({ ...item, status: <ItemStatus {...item} /> })),
+  );
+
+function MoreLine({ items }: { items: readonly Item[] }) {
+  return (
+    <button type="button" aria-haspopup="dialog" className={lineClasses(false)} onClick={() => morePagesOpen(items)}>
+      <Icon name="menu" className="text-muted" />
+      More
+      <ItemStatus mark={worstMark(items.map(({ mark }) => mark))} />
+    </button>
   );
 }
 
@@ -225,24 +265,13 @@ function Tab({ item: { title, shortTitle = title, icon, href, mark }, current }:
   );
 }
 
-/** Opens a list of the pages that have no tab. */
 function MoreTab({ items, here }: { items: readonly Item[]; here: PageName }) {
-  const open = () =>
-    dialogOpen((close) => (
-      <Dialog title="More pages" onClose={close}>
-        <div className="grid gap-0.5 p-2">
-          {items.map((item) => (
-            <Line key={item.name} item={item} current={item.name === here} onClick={close} />
-          ))}
-        </div>
-      </Dialog>
-    ));
   return (
     <button
       type="button"
       aria-haspopup="dialog"
       className={tabClasses(items.some(({ name }) => name === here))}
-      onClick={open}
+      onClick={() => morePagesOpen(items)}
     >
       <TabIcon icon="menu" mark={worstMark(items.map(({ mark }) => mark))} />
       More

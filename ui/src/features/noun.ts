@@ -24,6 +24,10 @@ interface PageEntry {
   title: string;
   /** For the tab bar of a phone. */
   shortTitle?: string;
+  /** What a user finds there, for "More" and the search. */
+  about: string;
+  /** The menu shows it even if the installation does not use it yet. */
+  isEssential?: true;
   icon: IconName;
   /** The kinds whose settings it shows. In the past it lists their differences from the present. */
   kinds: readonly (KeyKind | "domain" | "totp")[];

@@ -1,6 +1,6 @@
 /** The nouns of the log, and the pages. */
 
-import type { LogEvent } from "../api/types";
+import type { LogEvent, Tenant, User } from "../api/types";
 import type { KeyKind } from "../gen/kinds";
 import {
   ROUTE_ACCESS,
@@ -15,6 +15,7 @@ import {
   ROUTE_USERS,
   ROUTE_VROUTERS,
   ROUTE_WEBHOOKS,
+  routeHref,
 } from "../lib/route";
 import type { Folds } from "../live/fold";
 import { AccessView } from "./access/view";
@@ -101,19 +102,40 @@ export const eventNoun = (event: LogEvent): NounName | undefined => entries.find
 
 /** The navigation lists them in this order. */
 const PAGE_ENTRIES = {
-  machines: { route: "", title: "Machines", icon: "machines", kinds: ["node"], scope: "tenant", View: MachinesView },
+  machines: {
+    route: "",
+    title: "Machines",
+    about: "Computers, servers and phones",
+    isEssential: true,
+    icon: "machines",
+    kinds: ["node"],
+    scope: "tenant",
+    View: MachinesView,
+  },
   networks: {
     route: ROUTE_NETWORKS,
     title: "Networks",
+    about: "Address ranges, routes, gateways and tokens",
+    isEssential: true,
     icon: "networks",
     kinds: ["tenant", "cvlan", "gateway", "route", "site", "token"],
     scope: "tenant",
     View: SectionsView,
   },
-  dns: { route: ROUTE_DNS, title: "DNS", icon: "signpost", kinds: ["name", "domain"], scope: "tenant", View: DnsView },
+  dns: {
+    route: ROUTE_DNS,
+    title: "DNS",
+    about: "Custom records, split DNS and certificates",
+    icon: "signpost",
+    kinds: ["name", "domain"],
+    scope: "tenant",
+    View: DnsView,
+  },
   access: {
     route: ROUTE_ACCESS,
     title: "Access rules",
+    about: "Who may connect to what",
+    isEssential: true,
     shortTitle: "Access",
     icon: "shield",
     kinds: ["policy", "group"],
@@ -123,18 +145,29 @@ const PAGE_ENTRIES = {
   traffic: {
     route: ROUTE_TRAFFIC,
     title: "Traffic",
+    about: "Recorded connections, from the flow logs",
     icon: "turn",
     kinds: [],
     isListed: mayReadFlows,
     scope: "tenant",
     View: TrafficView,
   },
-  rollouts: { route: ROUTE_ROLLOUTS, title: "Rollouts", icon: "up", kinds: [], scope: "tenant", View: RolloutsPage },
+  rollouts: {
+    route: ROUTE_ROLLOUTS,
+    title: "Rollouts",
+    about: "Upgrades of the agents",
+    icon: "up",
+    kinds: [],
+    scope: "tenant",
+    View: RolloutsPage,
+  },
   users: {
     route: ROUTE_USERS,
     title: "Users",
+    about: "People, groups and single sign-on",
+    isEssential: true,
     icon: "users",
-    kinds: ["user", "provider", "totp"],
+    kinds: ["user", "group", "provider", "totp"],
     isListed: mayReadUsers,
     scope: "both",
     View: UsersView,
@@ -142,6 +175,7 @@ const PAGE_ENTRIES = {
   "api-keys": {
     route: ROUTE_API_KEYS,
     title: "API keys",
+    about: "Credentials for scripts and CI jobs",
     icon: "key",
     kinds: ["api_key"],
     isListed: mayReadUsers,
@@ -151,6 +185,8 @@ const PAGE_ENTRIES = {
   events: {
     route: ROUTE_EVENTS,
     title: "Events",
+    about: "The audit log: who changed what, and its undo",
+    isEssential: true,
     icon: "changes",
     kinds: [],
     isListed: mayReadLog,
@@ -160,6 +196,7 @@ const PAGE_ENTRIES = {
   logins: {
     route: ROUTE_LOGINS,
     title: "Logins",
+    about: "Logins, refusals and lockouts",
     icon: "in",
     kinds: [],
     isListed: mayReadLog,
@@ -169,6 +206,7 @@ const PAGE_ENTRIES = {
   webhooks: {
     route: ROUTE_WEBHOOKS,
     title: "Webhooks",
+    about: "Notifications to other systems",
     icon: "bell",
     kinds: ["webhook"],
     isListed: mayReadLog,
@@ -178,6 +216,7 @@ const PAGE_ENTRIES = {
   controllers: {
     route: ROUTE_CLUSTER,
     title: "Controllers",
+    about: "The cluster: members, quorum, backup, relays and log",
     icon: "controllers",
     kinds: [],
     isListed: mayReadCluster,
@@ -187,6 +226,7 @@ const PAGE_ENTRIES = {
   vrouters: {
     route: ROUTE_VROUTERS,
     title: "Vrouters",
+    about: "The hosts of gateways",
     icon: "vrouters",
     kinds: [],
     isListed: mayReadCluster,
@@ -206,6 +246,17 @@ type KindWithoutPage = Exclude<
 export const PAGES: Record<PageName | KindWithoutPage, Page> = PAGE_ENTRIES;
 
 export const PAGE_NAMES = Object.keys(PAGES) as PageName[];
+
+/** The pages that a user may open, each with its link. */
+export const pagesListed = (user: User, tenant: Tenant | undefined) =>
+  PAGE_NAMES.flatMap((name) => {
+    const page = PAGES[name];
+    const isListed = page.isListed?.(user, tenant?.id ?? "") ?? true;
+    if (!isListed || (page.scope === "tenant" && !tenant)) return [];
+
+    const href = tenant && page.scope !== "cluster" ? routeHref(tenant.slug, page.route) : routeHref(page.route);
+    return [{ ...page, name, href }];
+  });
 
 /** The page that a segment of the URL names. */
 export const pageNamed = (segment: string) =>

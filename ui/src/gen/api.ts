@@ -194,6 +194,8 @@ import type { ApplyRequest } from "./cvlan/v1/settings";
 import type { Site } from "./cvlan/v1/site";
 import type { SiteList } from "./cvlan/v1/site";
 import type { SiteCreateRequest } from "./cvlan/v1/site";
+import type { StatusReport } from "./cvlan/v1/status";
+import type { StatusItem } from "./cvlan/v1/status";
 import type { Health } from "./cvlan/v1/sync";
 import type { LockReport } from "./cvlan/v1/sync";
 import type { AddressLimits } from "./cvlan/v1/sync";
@@ -443,6 +445,8 @@ export const SSH_REPORT: SshReport = { vouches: false, server: "", detail: "", l
 export const SSH_STATE: SshState = { server: "", detail: "", source: "" };
 export const STANDALONE_RELAY: StandaloneRelay = { id: "0", name: "", endpoints: [], state: "", machinesReporting: 0, machinesReaching: 0, problems: [] };
 export const STANDALONE_RELAY_LIST: StandaloneRelayList = { items: [] };
+export const STATUS_ITEM: StatusItem = { code: "", severity: "", tenant: "", detail: "", command: "" };
+export const STATUS_REPORT: StatusReport = { verdict: "", summary: "", items: [] };
 export const TAKEOVER_ITEM: TakeoverItem = { kind: "", name: "", action: "", detail: "" };
 export const TAKEOVER_REPORT: TakeoverReport = { items: [] };
 export const TENANT: Tenant = { id: "", slug: "", name: "", signingKeys: [], revision: "0", cvlanCount: 0, nodeCount: 0 };
@@ -707,6 +711,10 @@ export const accountTotpSecretCreate: Operation<object, never, TotpSecret> =
 /** Returns the OpenAPI document of this controller. */
 export const openapiGet: Operation<object, never, unknown> =
   { method: "GET", path: "/openapi.json" };
+
+/** Lists the access that offboarding missed or would miss. */
+export const statusGet: Operation<{ tenant?: string }, never, StatusReport> =
+  { method: "GET", path: "/status", defaults: STATUS_REPORT, itemDefaults: STATUS_ITEM };
 
 /** Lists the tenants that the caller may see. */
 export const tenantList: Operation<{ limit?: number | string; cursor?: string; q?: string; sort?: string }, never, TenantList> =
@@ -1013,7 +1021,7 @@ export const policyExplain: Operation<{ tenant: string; from: string; to: string
   { method: "GET", path: "/tenants/{tenant}/policy/explain", defaults: POLICY_EXPLANATION };
 
 /** Sums the access that the policy gives by tag, group, user or node. */
-export const policyGraphGet: Operation<{ tenant: string; from?: string; to?: string; port?: string; rule?: string; by?: "tag" | "group" | "user" | "node" }, never, PolicyGraph> =
+export const policyGraphGet: Operation<{ tenant: string; from?: string; to?: string; port?: string; rule?: string; by?: "tag" | "group" | "user" | "node"; allUsers?: boolean }, never, PolicyGraph> =
   { method: "GET", path: "/tenants/{tenant}/policy/graph", defaults: POLICY_GRAPH };
 
 /** Sums the access that a draft policy would add and remove. */

@@ -82,7 +82,7 @@ export function Picker({ label, placeholder, chosen, onChange, find }: PickerPro
                   onChange={() => toggle(choice)}
                 />
                 <bdi className="min-w-0 font-medium wrap-anywhere">{choice.name}</bdi>
-                <bdi className="shrink-0 text-xs text-muted">{choice.more}</bdi>
+                <bdi className="max-w-3/5 shrink-0 truncate text-xs text-muted">{choice.more}</bdi>
               </label>
             </li>
           ))}

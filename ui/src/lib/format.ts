@@ -97,15 +97,6 @@ export function versionShort(version: string): string {
   return end < 0 ? version : version.slice(0, end);
 }
 
-/**
- * Writes the login name ann.lee as Ann Lee; the controller stores no other name. Any other form stays as it is, so two
- * users never look the same.
- */
-export const personName = (login: string) =>
-  /^[a-z]+(\.[a-z]+)*$/.test(login)
-    ? login.replace(/\b[a-z]/g, (letter) => letter.toUpperCase()).replaceAll(".", " ")
-    : login;
-
 /** The first digits of a hash or an id: enough to compare by eye. */
 export const short = (text: string, length = 8) => text.slice(0, length);
 

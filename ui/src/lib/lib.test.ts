@@ -9,7 +9,6 @@ import {
   millis,
   moment,
   naturalCompare,
-  personName,
   plural,
   remaining,
   seconds,
@@ -150,10 +149,3 @@ it.each([
 ])("counts down from %d s as %s", (left, text) => {
   expect(countdown(new Date(left * 1000).toISOString(), 0)).toBe(text);
 });
-
-it.each([
-  ["ann", "Ann"],
-  ["ann.lee", "Ann Lee"],
-  ["ann-lee", "ann-lee"],
-  ["ann.lee-2", "ann.lee-2"],
-])("the user %s is shown as %s", (login, name) => expect(personName(login)).toBe(name));

@@ -12,9 +12,6 @@ import { useNow } from "../../lib/hooks";
 import { ROUTE_ACCESS, routeHref } from "../../lib/route";
 import { usePolicy, usePolicyRefresh } from "./api";
 
-/** Seconds until an unconfirmed change is rolled back. */
-export const CONFIRM_TIMEOUT_S = 300;
-
 interface ConfirmationProps {
   tenant: Tenant;
   mayWrite: boolean;

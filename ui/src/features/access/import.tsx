@@ -8,17 +8,13 @@ import type { PolicyConversion, PolicyConversionNote } from "../../gen/cvlan/v1/
 import { Button } from "../../kit/button";
 import { FormDialog } from "../../kit/dialog";
 import { Checkbox, TextArea } from "../../kit/field";
+import { FileField } from "../../kit/file";
 import { dialogOpen } from "../../kit/open";
-import { textDecode } from "../../lib/text";
 import { changeSend } from "../change/api";
 import { Plan } from "../change/revert";
 import { usePolicyRefresh } from "./api";
-import { CONFIRM_TIMEOUT_S } from "./confirmation";
-import { RollbackChoice } from "./preview";
+import { RollbackChoice, useRollback } from "./rollback";
 import { Warnings } from "./warnings";
-
-/** The controller's limit for the request. */
-const FILE_BYTES_MAX = 8 << 20;
 
 interface ImportProps {
   tenantId: string;
@@ -54,7 +50,7 @@ function ImportDialog({ tenantId, showsUsers, onClose }: ImportProps & { onClose
       onSubmit={preview}
     >
       <p>Converts the policy file of Tailscale or Headscale. Nothing changes until you accept the preview.</p>
-      <FileField onRead={setText} />
+      <FileField label="Open a file, or paste it below" remedy="Remove comments and unused entries." onRead={setText} />
       <TextArea label="Policy" hint="HuJSON or JSON, with acls or grants." rows={10} value={text} onChange={setText} />
       {showsUsers && (
         <Checkbox
@@ -65,36 +61,6 @@ function ImportDialog({ tenantId, showsUsers, onClose }: ImportProps & { onClose
         />
       )}
     </FormDialog>
-  );
-}
-
-function FileField({ onRead }: { onRead: (text: string) => void }) {
-  const [error, setError] = useState("");
-  const read = (file: File | undefined) => {
-    if (!file) return;
-    if (file.size > FILE_BYTES_MAX)
-      return setError(`${file.name} is larger than 8 MiB. Remove comments and unused entries.`);
-
-    setError("");
-    file.arrayBuffer().then(
-      (buffer) => onRead(textDecode(new Uint8Array(buffer))),
-      () => setError(`${file.name} cannot be read.`),
-    );
-  };
-  return (
-    <label className="grid grid-cols-1 gap-1">
-      <span className="font-medium">Open a file, or paste it below</span>
-      <input
-        type="file"
-        className="text-muted file:mr-3 file:rounded-md file:border file:border-edge file:px-2.5 file:py-1 file:text-text"
-        onChange={(event) => read(event.target.files?.[0])}
-      />
-      {error && (
-        <span role="alert" className="text-xs text-bad">
-          {error}
-        </span>
-      )}
-    </label>
   );
 }
 
@@ -109,10 +75,10 @@ function ReviewDialog({ tenantId, review: { settings, notes, warnings, plan }, o
   const refresh = usePolicyRefresh(tenantId);
   const [keys] = useState(keysCreate);
   const [isChecked, setChecked] = useState(warnings.length === 0);
-  const [rollsBack, setRollsBack] = useState(true);
+  const rollback = useRollback(tenantId, plan.access);
 
   const apply = async (reason: string) => {
-    const options = { keys, reason, confirmWithin: rollsBack ? CONFIRM_TIMEOUT_S : 0 };
+    const options = { keys, reason, confirmWithin: rollback.seconds };
     await changeSend(api.settingsApply, tenantId, { settings, plannedAt: plan.plannedAt }, options);
     await refresh();
     onClose();
@@ -137,7 +103,7 @@ function ReviewDialog({ tenantId, review: { settings, notes, warnings, plan }, o
       )}
       <ConversionNotes notes={notes} />
       <Plan plan={plan} verb="Import" />
-      <RollbackChoice value={rollsBack} onChange={setRollsBack} />
+      <RollbackChoice {...rollback} />
     </FormDialog>
   );
 }

@@ -11,10 +11,10 @@ import { useFocusBack } from "../../lib/focus";
 import { count, plural } from "../../lib/format";
 import { useDebounced, useShortcut } from "../../lib/hooks";
 import { type PagedPreview, usePolicyRefresh, usePreview } from "./api";
-import { CONFIRM_TIMEOUT_S } from "./confirmation";
 import { type Edit, editApply, editIsStale, editStored, type Fault, faultOf } from "./edit";
 import { DraftMap } from "./map/draft";
 import { Replay } from "./replay";
+import { RollbackChoice, useRollback } from "./rollback";
 import { Small } from "./small";
 import { Warnings } from "./warnings";
 import { differenceText, itemText, previewText, sshPreviewText, testText } from "./words";
@@ -46,14 +46,14 @@ export function EditBox(props: EditBoxProps) {
   const [reason, setReason] = useState("");
   const [busy, setBusy] = useState(false);
   const [error, setError] = useState<unknown>();
-  // Tests do not affect traffic, so they need no rollback.
-  const mayRollBack = edit.list !== "tests";
-  const [rollsBack, setRollsBack] = useState(mayRollBack);
   const refresh = usePolicyRefresh(tenantId);
   const draft = JSON.stringify(edit);
   const settled = useDebounced(draft, DEBOUNCE_MS);
   // The saved policy arrives before the form closes, and already contains the edit.
   const preview = usePreview(tenantId, policy, settled, !busy);
+  const rollback = useRollback(tenantId, preview.data);
+  // Tests do not affect traffic, so they need no timer of their own.
+  const mayRollBack = edit.list !== "tests" || rollback.joins;
   const problem = preview.error ? problemOf(preview.error) : undefined;
   const fault: Fault | undefined = problem?.code === INVALID ? faultOf(problem, policy, edit) : undefined;
   const isStale = editIsStale(policy, edit);
@@ -68,7 +68,7 @@ export function EditBox(props: EditBoxProps) {
     setBusy(true);
     setError(undefined);
     try {
-      const body = editApply(policy, edit, rollsBack ? CONFIRM_TIMEOUT_S : 0);
+      const body = editApply(policy, edit, mayRollBack ? rollback.seconds : 0);
       await call(
         api.policySet,
         { tenant: tenantId },
@@ -145,7 +145,7 @@ export function EditBox(props: EditBoxProps) {
           </div>
         )}
         <div className="flex flex-wrap items-center justify-end gap-2 border-t bg-ground px-4 py-2.5">
-          {mayRollBack && <RollbackChoice value={rollsBack} onChange={setRollsBack} />}
+          {mayRollBack && <RollbackChoice {...rollback} />}
           <Button variant="quiet" aria-keyshortcuts="Escape" onClick={onClose} disabled={busy}>
             Cancel
           </Button>
@@ -190,10 +190,6 @@ export function Checkbox({ value, onChange, children }: CheckboxProps & { childr
   );
 }
 
-export function RollbackChoice(props: CheckboxProps) {
-  return <Checkbox {...props}>Roll back after {CONFIRM_TIMEOUT_S / 60} minutes unless I confirm</Checkbox>;
-}
-
 export function Preview({ found, verb }: { found: PagedPreview | undefined; verb: string }) {
   // The map stays open while the next draft is calculated.
   const [mapBy, setMapBy] = useState("");
@@ -221,7 +217,7 @@ export function Preview({ found, verb }: { found: PagedPreview | undefined; verb
       )}
       {ssh && <Changes title="SSH access" losses={ssh.losses} gains={ssh.gains} />}
       {found.replay && <Replay replay={found.replay} read={found.readReplay} />}
-      <Warnings all={warnings} className="border-t" />
+      <Warnings folds all={warnings} className="border-t" />
       {tests.length > 0 && <Tests {...{ failing }} total={tests.length} />}
     </section>
   );

@@ -1,15 +1,16 @@
 /** Who may reach a machine or external addresses, and what a machine may reach, each with its rule. */
-import { useState } from "react";
+import { type ReactNode, useState } from "react";
 import { detailShown } from "../../api/problem";
 import type { Node, Tenant } from "../../api/types";
 import type { PolicyReach, PolicyWarning } from "../../gen/cvlan/v1/policy";
 import { Button } from "../../kit/button";
 import { Skeleton } from "../../kit/panel";
 import { ProblemBox } from "../../kit/problem";
-import { Section } from "../../kit/section";
+import { Section, SectionLink } from "../../kit/section";
 import { RowWarning } from "../../kit/state";
 import { type Direction, useExplanation, useReach } from "./api";
 import { endHref, endOf } from "./external";
+import { mapHref } from "./map/model";
 import { RuleLinks, SshLinks } from "./rule-links";
 import { Warnings } from "./warnings";
 import { either, openText, wordsOf } from "./words";
@@ -21,15 +22,23 @@ const MORE = 30;
 interface AccessProps {
   tenant: Tenant;
   node: Node;
+  showsUsers: boolean;
 }
 
-export function NodeAccess({ tenant, node }: AccessProps) {
+export function NodeAccess({ tenant, node, showsUsers }: AccessProps) {
   const asApproved = node.state === "pending_approval";
   const props = { tenant, end: node.id, asApproved };
+  const byPerson = mapHref(tenant.slug, { to: `node:${node.id}`, by: "user" });
   const when = asApproved ? " once approved" : "";
   return (
     <div className="grid gap-7 min-[75rem]:grid-cols-2">
-      <Reach {...props} direction="to" title={`Inbound access${when}`} none="No machine has access." />
+      <Reach
+        {...props}
+        direction="to"
+        title={`Inbound access${when}`}
+        none="No machine has access."
+        actions={showsUsers && !asApproved && <SectionLink href={byPerson}>By user</SectionLink>}
+      />
       <Reach
         {...props}
         direction="from"
@@ -51,9 +60,10 @@ interface EndProps {
 interface ReachProps extends EndProps {
   title: string;
   none: string;
+  actions?: ReactNode;
 }
 
-export function Reach({ tenant, end, direction, asApproved = false, title, none }: ReachProps) {
+export function Reach({ tenant, end, direction, asApproved = false, title, none, actions }: ReachProps) {
   const [most, setMost] = useState(FIRST);
   const { data, error, refetch } = useReach(tenant.id, direction, end, most, asApproved);
   const list = data?.items[0];
@@ -63,8 +73,8 @@ export function Reach({ tenant, end, direction, asApproved = false, title, none 
   // A warning about another machine stands at its line, if it has one.
   const general = findings.filter(({ nodeId }) => nodeId === undefined || nodeId === end);
   return (
-    <Section title={title}>
-      <Warnings all={general.map(({ detail }) => detail)} className="my-2 rounded-md" />
+    <Section {...{ title, actions }}>
+      <Warnings folds all={general.map(({ detail }) => detail)} className="my-2 rounded-md" />
       {!list && (error ? <ProblemBox error={error} onRetry={() => void refetch()} /> : <Skeleton rows={2} />)}
       {list && lines.length === 0 && <p className="py-2 text-muted">{none}</p>}
       <ul className="divide-y divide-line/60">

@@ -4,8 +4,9 @@ import { useState } from "react";
 import type { Flow, FlowEnd, FlowReplay, FlowScan } from "../../gen/cvlan/v1/flow";
 import { Button } from "../../kit/button";
 import { Icon } from "../../kit/icon";
+import { type UserFinder, userText, useUserFinder } from "../../kit/person";
 import { ProblemBox } from "../../kit/problem";
-import { count, moment, personName, plural } from "../../lib/format";
+import { count, moment, plural } from "../../lib/format";
 import { useMinute } from "../../lib/hooks";
 import { Coverage } from "../traffic/coverage";
 import { portText } from "../traffic/model";
@@ -36,9 +37,9 @@ export function Replay({ replay, read }: ReplayProps) {
   );
 }
 
-const endText = (end: FlowEnd | undefined) => (end?.owner ? `${end.name} (${personName(end.owner)})` : end?.name);
-
-function lineText(line: Flow | FlowScan): string {
+function lineText(line: Flow | FlowScan, findUser: UserFinder): string {
+  const endText = (end: FlowEnd | undefined) =>
+    end?.owner ? `${end.name} of ${userText(findUser(end.owner, end.ownerId))}` : end?.name;
   if ("port" in line) return `${endText(line.from)} to ${endText(line.to)} on ${portText(line.port)}`;
   const target = endText(line.to) ?? plural(line.responders, "host");
   return `a scan of ${target} by ${endText(line.from)}, with ${plural(line.conversations, "probe")}`;
@@ -47,6 +48,7 @@ function lineText(line: Flow | FlowScan): string {
 /** Probes are last in a list. They appear only after a request for more than the other conversations. */
 function Conversations({ replay, read, list }: ReplayProps & { list: "blocked" | "unblocked" }) {
   const now = useMinute();
+  const findUser = useUserFinder();
   const blocks = list === "blocked";
   const total = replay[`${list}Count`];
   // An earlier controller omits the scans.
@@ -76,7 +78,7 @@ function Conversations({ replay, read, list }: ReplayProps & { list: "blocked" |
           <li key={at} className="flex items-start gap-2 py-1">
             <Icon name={blocks ? "close" : "check"} className={`mt-0.5 ${blocks ? "text-bad" : "text-ok"}`} />
             <span className="min-w-0 wrap-anywhere">
-              {blocks ? "Blocks" : "Allows"} {lineText(line)}{" "}
+              {blocks ? "Blocks" : "Allows"} {lineText(line, findUser)}{" "}
               <span className="text-muted">
                 · {plural(Number(line.connections), "connection")}, last seen {line.lastAt && moment(line.lastAt, now)}
               </span>

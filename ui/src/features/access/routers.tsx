@@ -1,6 +1,5 @@
 /** The policy's `routers` mode, and the switch to `separate`. */
 
-import { useState } from "react";
 import { call } from "../../api/call";
 import type { Tenant } from "../../api/types";
 import * as api from "../../gen/api";
@@ -12,8 +11,8 @@ import { Skeleton } from "../../kit/panel";
 import { ProblemBox } from "../../kit/problem";
 import { count } from "../../lib/format";
 import { usePolicy, usePolicyRefresh, useSeparation } from "./api";
-import { CONFIRM_TIMEOUT_S } from "./confirmation";
-import { changedOr, Preview, RollbackChoice } from "./preview";
+import { changedOr, Preview } from "./preview";
+import { RollbackChoice, useRollback } from "./rollback";
 import { routersNamedText, ruleText } from "./words";
 
 /** Maximum number of changed rules that the dialog lists. */
@@ -62,7 +61,7 @@ function SeparateDialog({ tenantId, onClose }: { tenantId: string; onClose: () =
   const revision = policy?.revision ?? "";
   const { data, error, refetch } = useSeparation(tenantId, revision);
   const refresh = usePolicyRefresh(tenantId);
-  const [rollsBack, setRollsBack] = useState(true);
+  const rollback = useRollback(tenantId, data?.preview);
   return (
     <FormDialog
       wide
@@ -73,7 +72,7 @@ function SeparateDialog({ tenantId, onClose }: { tenantId: string; onClose: () =
       onSubmit={async () => {
         // Accepts the losses that the dry run showed.
         const force = Boolean(data?.preview?.losses.length);
-        const body = { confirmWithinSeconds: String(rollsBack ? CONFIRM_TIMEOUT_S : 0), force };
+        const body = { confirmWithinSeconds: String(rollback.seconds), force };
         await call(api.policySeparateRouters, { tenant: tenantId }, { body, ifMatch: revision })
           .finally(refresh)
           .catch((failed) => Promise.reject(changedOr(failed)));
@@ -91,7 +90,7 @@ function SeparateDialog({ tenantId, onClose }: { tenantId: string; onClose: () =
           <Preview found={data.preview} verb="apply" />
         </div>
       )}
-      <RollbackChoice value={rollsBack} onChange={setRollsBack} />
+      <RollbackChoice {...rollback} />
     </FormDialog>
   );
 }

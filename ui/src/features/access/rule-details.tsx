@@ -49,7 +49,7 @@ export function DetailFields({
 export const DisabledMark = ({ rule }: { rule: AnyRule }) =>
   rule.disabled && (
     <>
-      <Pill tone="warn">Disabled</Pill>{" "}
+      <Pill tone="quiet">Disabled</Pill>{" "}
     </>
   );
 

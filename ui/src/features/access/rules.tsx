@@ -3,8 +3,9 @@ import type { Tenant } from "../../api/types";
 import type { PolicyUsage } from "../../gen/cvlan/v1/flow";
 import type { Policy, PolicyRule, PolicyWarning } from "../../gen/cvlan/v1/policy";
 import { Icon } from "../../kit/icon";
+import { UserName } from "../../kit/person";
 import { Rows, Section } from "../../kit/section";
-import { count, moment, personName, plural, remaining, timeFull } from "../../lib/format";
+import { count, moment, plural, remaining, timeFull } from "../../lib/format";
 import { useNow } from "../../lib/hooks";
 import { Coverage } from "../traffic/coverage";
 import { type Machines, machinesNamed } from "./count";
@@ -235,7 +236,7 @@ export function useMarked(isMarked: boolean) {
 export function Ends({ until }: { until: string }) {
   const now = useNow();
   return (
-    <span className="ml-2 text-xs text-warn touch:ml-0 touch:block" title={timeFull(until)}>
+    <span className="ml-2 text-xs text-muted touch:ml-0 touch:block" title={timeFull(until)}>
       expires {moment(until, now)}, in {remaining(until, now)}
     </span>
   );
@@ -280,7 +281,7 @@ function Selector({ tenant, machines, selector }: { tenant: string; machines: Ma
       {clausesOf(selector).map(({ condition, link, ...term }) => {
         const deleted = machines.deleted?.find((each) => each.selector === condition);
         const { kind, name: written } = deleted ? termOf(deleted.lastSelector) : term;
-        const name = kind === "user" ? personName(written) : written;
+        const name = kind === "user" && !deleted ? <UserName login={written} /> : written;
         const href = deleted ? undefined : termHref(tenant, condition);
         return (
           <Fragment key={condition}>
@@ -300,10 +301,7 @@ function Selector({ tenant, machines, selector }: { tenant: string; machines: Ma
       {total !== undefined && (
         <>
           {" "}
-          <span
-            title={plural(total, "machine")}
-            className={`num rounded bg-raised px-1.25 py-px text-2xs ${total === 0 ? "text-warn" : "text-muted"}`}
-          >
+          <span title={plural(total, "machine")} className="num rounded bg-raised px-1.25 py-px text-2xs text-muted">
             {count(total)}
             <span className="sr-only"> {total === 1 ? "machine" : "machines"}</span>
           </span>

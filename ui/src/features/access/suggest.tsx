@@ -12,9 +12,9 @@ import { Skeleton } from "../../kit/panel";
 import { ProblemBox } from "../../kit/problem";
 import { useNodes } from "../node/api";
 import { usePolicy, usePolicyRefresh, useSuggestion, useSuggestionPreview } from "./api";
-import { CONFIRM_TIMEOUT_S } from "./confirmation";
 import { rulesMissing } from "./edit";
-import { Checkbox, changedOr, Preview, RollbackChoice } from "./preview";
+import { Checkbox, changedOr, Preview } from "./preview";
+import { RollbackChoice, useRollback } from "./rollback";
 import { Warnings } from "./warnings";
 import { itemText } from "./words";
 
@@ -32,7 +32,6 @@ function SuggestDialog({ tenantId, onClose }: { tenantId: string; onClose: () =>
   const { data, error, refetch } = useSuggestion(tenantId, revision);
   const nodes = useNodes(tenantId).data?.items ?? [];
   const refresh = usePolicyRefresh(tenantId);
-  const [rollsBack, setRollsBack] = useState(true);
   const suggested = data?.request.rules ?? rules;
   const added = rulesMissing(suggested, rules);
   const removed = rulesMissing(rules, suggested);
@@ -42,10 +41,11 @@ function SuggestDialog({ tenantId, onClose }: { tenantId: string; onClose: () =>
   const unwanted = added.filter(({ name }) => omitted.includes(name));
   const request = data && { ...data.request, rules: rulesMissing(suggested, unwanted) };
   const preview = useSuggestionPreview(tenantId, revision, request);
+  const rollback = useRollback(tenantId, preview.data);
   const differs = added.length > unwanted.length || removed.length > 0;
 
   const apply = async (reason: string) => {
-    const body = { ...request, confirmWithinSeconds: String(rollsBack ? CONFIRM_TIMEOUT_S : 0) };
+    const body = { ...request, confirmWithinSeconds: String(rollback.seconds) };
     await call(api.policySet, { tenant: tenantId }, { body, reason, ifMatch: revision })
       .finally(refresh)
       .catch((failed) => Promise.reject(changedOr(failed)));
@@ -81,7 +81,7 @@ function SuggestDialog({ tenantId, onClose }: { tenantId: string; onClose: () =>
           <Preview found={preview.data} verb="apply" />
         </div>
       )}
-      <RollbackChoice value={rollsBack} onChange={setRollsBack} />
+      <RollbackChoice {...rollback} />
     </FormDialog>
   );
 }

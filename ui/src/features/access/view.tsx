@@ -1,19 +1,16 @@
 import { useMemo, useState } from "react";
 import type { Tenant, User } from "../../api/types";
 import { Button } from "../../kit/button";
-import { Icon } from "../../kit/icon";
 import { PageBody, PageHead, Skeleton } from "../../kit/panel";
 import { ProblemBox } from "../../kit/problem";
-import { Rows, SectionTab, SectionTabs } from "../../kit/section";
-import { StateMark } from "../../kit/state";
-import { count } from "../../lib/format";
+import { Rows } from "../../kit/section";
 import { useShortcut } from "../../lib/hooks";
 import { ROUTE_ACCESS, type Route, routeGo, routeHref, routeParse } from "../../lib/route";
 import { ChangeList } from "../change/list";
 import { GroupSection, groupAdd } from "../group";
 import { useRoutes } from "../route";
 import { useShowsFlows } from "../traffic/api";
-import { mayGrantSsh, mayManageNetworks, mayReadLog, mayReadUsers } from "../user/model";
+import { mayGrantSsh, mayManageNetworks, mayReadUsers } from "../user/model";
 import { useCheck, usePolicy, useUsage } from "./api";
 import { AutoApproverList } from "./auto-approvers";
 import { draftParse } from "./draft";
@@ -28,24 +25,12 @@ import { ServiceList } from "./services";
 import { SshRuleList } from "./ssh-rules";
 import { SubnetList } from "./subnets";
 import { SuggestButton } from "./suggest";
+import { AccessTabs, type Tab, tabsOf } from "./tabs";
 import { TagOwnerList } from "./tag-owners";
 import { TestList } from "./tests";
 import { isAboutRow } from "./warning-text";
 import { Warnings } from "./warnings";
 import { WhoReaches } from "./who";
-
-const TABS = {
-  rules: "Rules",
-  map: "Map",
-  ssh: "SSH",
-  groups: "Groups",
-  services: "Services",
-  subnets: "Subnets",
-  tags: "Tags",
-  tests: "Tests",
-  history: "History",
-} as const;
-type Tab = keyof typeof TABS;
 
 const NEW: Readonly<Partial<Record<Tab, string>>> = {
   rules: "New rule",
@@ -61,8 +46,6 @@ const NEW: Readonly<Partial<Record<Tab, string>>> = {
 const ROUTES_POLL_MS = 60_000;
 
 const HISTORY_STEP = 25;
-
-const tabsOf = (user: User) => (Object.keys(TABS) as Tab[]).filter((name) => name !== "history" || mayReadLog(user));
 
 interface ViewProps {
   user: User;
@@ -84,8 +67,8 @@ function useOpenForm(route: Route, tab: Tab, mayWrite: boolean): [Open, (open: O
 }
 
 export function AccessView({ user, tenant, route }: ViewProps) {
-  const tabs = tabsOf(user);
-  const tab = tabs.find((name) => name === new URLSearchParams(route.query).get("show")) ?? "rules";
+  const shown = new URLSearchParams(route.query).get("show");
+  const tab = tabsOf(user, tenant).find(({ name }) => name === shown)?.name ?? "rules";
   const policy = usePolicy(tenant.id);
   const check = useCheck(tenant.id).data?.items[0];
   const machines = useMachinesNamed(tenant);
@@ -141,26 +124,9 @@ export function AccessView({ user, tenant, route }: ViewProps) {
           )
         }
       />
-      <SectionTabs label="Policy sections">
-        {tabs.map((name) => (
-          <SectionTab
-            key={name}
-            href={routeHref(tenant.slug, ROUTE_ACCESS, "", { show: name === "rules" ? "" : name })}
-            current={name === tab}
-          >
-            {TABS[name]}{" "}
-            <span className="num text-xs text-muted phone:sr-only">
-              {totals[name] !== undefined && count(totals[name])}
-            </span>
-            {tab !== name && warnings.some((it) => (name === "rules" && it.rule) || (name === "ssh" && it.sshRule)) && (
-              <StateMark tone="warn" label="has warnings" className="size-3" />
-            )}
-            {name === "tests" && tests.length > 0 && <Verdict failing={tests.filter(({ holds }) => !holds).length} />}
-          </SectionTab>
-        ))}
-      </SectionTabs>
+      <AccessTabs {...{ user, tenant, totals, tests }} current={tab} findings={warnings} />
       <PageBody>
-        {isPolicyTab && <Warnings all={general} className="card" />}
+        {isPolicyTab && <Warnings folds all={general} className="card" />}
         {showsMode && rules && <RoutersMode {...{ tenant, mayWrite }} policy={rules} />}
         {tab === "groups" && (
           <Rows>
@@ -210,21 +176,4 @@ export function AccessView({ user, tenant, route }: ViewProps) {
 
 function Failed({ error, refetch }: { error: unknown; refetch: () => unknown }) {
   return <ProblemBox error={error} onRetry={() => void refetch()} />;
-}
-
-function Verdict({ failing }: { failing: number }) {
-  if (failing > 0) {
-    return (
-      <span className="flex items-center gap-1 text-xs text-bad">
-        <StateMark tone="bad" className="size-3" />
-        {count(failing)} fail
-      </span>
-    );
-  }
-  return (
-    <span className="flex items-center gap-1 text-xs text-ok">
-      <Icon name="check" className="size-3.5" />
-      <span className="phone:sr-only">all pass</span>
-    </span>
-  );
 }

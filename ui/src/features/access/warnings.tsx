@@ -1,24 +1,47 @@
+import { useState } from "react";
 import { detailShown } from "../../api/problem";
 import type { Tenant } from "../../api/types";
 import type { PolicyWarning } from "../../gen/cvlan/v1/policy";
+import { Button } from "../../kit/button";
 import { RowWarning, StateMark } from "../../kit/state";
-import { withLocalTimes } from "../../lib/format";
+import { plural, withLocalTimes } from "../../lib/format";
 import { ROUTE_ACCESS, routeHref } from "../../lib/route";
 import { usePolicy } from "./api";
 import { warningText } from "./warning-text";
 import { failingText } from "./words";
 
+/** The number of warnings that a folded list shows. */
+const FOLDED = 2;
+
+interface WarningsProps {
+  all: readonly string[] | undefined;
+  /** A long list begins folded, so that it does not hide the page. */
+  folds?: boolean;
+  className?: string;
+}
+
 /** The controller's warnings, such as a selector that matches nothing or a gateway that enforces nothing. */
-export function Warnings({ all = [], className = "" }: { all: readonly string[] | undefined; className?: string }) {
-  if (all.length === 0) return null;
+export function Warnings({ all = [], folds = false, className = "" }: WarningsProps) {
+  const [isOpen, setOpen] = useState(false);
+  const distinct = [...new Set(all)];
+  if (distinct.length === 0) return null;
+
+  const isLong = folds && distinct.length > FOLDED + 1;
   return (
     <ul aria-label="Warnings" className={`bg-warn-wash px-4 py-2 ${className}`}>
-      {[...new Set(all)].map((warning) => (
+      {(isLong && !isOpen ? distinct.slice(0, FOLDED) : distinct).map((warning) => (
         <li key={warning} className="flex items-start gap-2 py-0.5">
           <StateMark tone="warn" className="mt-0.75" />
           <span className="min-w-0 wrap-anywhere first-letter:uppercase">{withLocalTimes(detailShown(warning))}</span>
         </li>
       ))}
+      {isLong && (
+        <li className="py-1 pl-5.5">
+          <Button aria-expanded={isOpen} onClick={() => setOpen(!isOpen)}>
+            {isOpen ? "Show fewer" : `Show ${plural(distinct.length - FOLDED, "more warning")}`}
+          </Button>
+        </li>
+      )}
     </ul>
   );
 }

@@ -6,10 +6,9 @@ import { IconButton } from "../../kit/button";
 import { Dialog } from "../../kit/dialog";
 import { Icon, type IconName } from "../../kit/icon";
 import { dialogOpen } from "../../kit/open";
-import { Avatar } from "../../kit/person";
+import { Avatar, userTitle } from "../../kit/person";
 import { mayOwnNodes, OWN_HREF } from "../own/model";
 import { UserDialog } from "../user/dialogs";
-import { userTitle } from "../user/model";
 import { TotpDialog } from "./totp";
 
 export function AccountButtons({ user }: { user: User }) {

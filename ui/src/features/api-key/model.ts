@@ -9,9 +9,9 @@ import { useList, useRefresh } from "../../live/queries";
 const API_KEYS_MAX = 1_000;
 
 /** An empty tenant id selects the cluster-wide keys. */
-export const useApiKeys = (tenant: string) =>
+export const useApiKeys = (tenant: string, enabled = true) =>
   // The log records one use of a key a day. The controller knows later ones.
-  useList(["api-keys", tenant], api.apiKeyList, { tenant }, { max: API_KEYS_MAX, refetchOnMount: "always" });
+  useList(["api-keys", tenant], api.apiKeyList, { tenant }, { max: API_KEYS_MAX, enabled, refetchOnMount: "always" });
 
 export const useApiKeysRefresh = (tenant: string) => useRefresh(["api-keys", tenant]);
 

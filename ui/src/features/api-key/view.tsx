@@ -4,6 +4,7 @@ import type { ApiKey } from "../../gen/cvlan/v1/api_key";
 import { IconButton } from "../../kit/button";
 import { dialogOpen } from "../../kit/open";
 import { Empty, PageBody, PageHead, Pill, Skeleton } from "../../kit/panel";
+import { UserName } from "../../kit/person";
 import { ProblemBox } from "../../kit/problem";
 import { Section } from "../../kit/section";
 import { moment, naturalCompare, timeFull } from "../../lib/format";
@@ -96,7 +97,13 @@ function KeyLine({ apiKey, mayWrite }: { apiKey: ApiKey; mayWrite: boolean }) {
         <span className="ml-1 text-muted">{[role, ...(apiKey.scopes ?? [])].join(" · ")}</span>
         <span className="block text-xs text-muted">
           <span title={timeFull(lastUsedAt)}>{lastUsedAt ? `Last used ${moment(lastUsedAt, now)}` : "Never used"}</span>
-          {createdBy && ` · created by ${createdBy.name}${createdBy.deleted ? " (deleted)" : ""}`}
+          {createdBy && (
+            <>
+              {" "}
+              · created by <UserName login={createdBy.name} id={createdBy.id} />
+              {createdBy.deleted && " (deleted)"}
+            </>
+          )}
           {apiKey.creatorOffboarded && <span className="text-warn"> · its creator is offboarded; replace it</span>}
         </span>
       </span>

@@ -159,3 +159,14 @@ it.each([
   const scope = { args: [TENANT_ID], complete: true };
   expect(pendingFold([], event(7, { change: { [verb]: {} } }, { tenantId }), scope)).toEqual(expected);
 });
+
+it.each([
+  ["update", [], ["true"], ["enabled"], ["disabled"]],
+  ["update", ["true"], [], ["disabled"], ["enabled"]],
+  ["create", [], ["true"], [], ["disabled"]],
+])("a rule's switch is shown as its state: %s from %j to %j", (action, before, after, ...expected) => {
+  const [shown] = fieldsShown(
+    resourceFilled({ kind: "rule", action, fields: [{ field: "disabled", before, after, isSet: false }] }),
+  );
+  expect([shown?.field, shown?.before, shown?.after]).toEqual(["state", ...expected]);
+});

@@ -10,7 +10,7 @@ const VALUES_MAX = 12;
 
 const ACTIONS = {
   create: { icon: "plus", tone: "text-ok", word: "added" },
-  update: { icon: "tilde", tone: "text-warn", word: "changed" },
+  update: { icon: "tilde", tone: "text-accent", word: "changed" },
   delete: { icon: "minus", tone: "text-bad", word: "deleted" },
 } as const;
 

@@ -47,15 +47,29 @@ const FIELDS: Readonly<Record<string, string>> = {
 export const fieldWord = (field: string) =>
   FIELDS[field] ?? field.replace(/[A-Z]/g, (letter) => ` ${letter.toLowerCase()}`);
 
+/** A rule that is enabled has no value in the field `disabled`. */
+function withState(change: FieldChange, action: string): FieldChange {
+  if (change.field !== "disabled") return change;
+  const stateOf = (values: readonly string[]) => (values.includes("true") ? "disabled" : "enabled");
+  const [before, after] = [stateOf(change.before), stateOf(change.after)];
+  return {
+    ...change,
+    field: "state",
+    before: action === "create" ? [] : [before],
+    after: action === "delete" ? [] : [after],
+  };
+}
+
 /** The summary of a creation or deletion leaves out the name, keys and default values. */
 export const fieldsShown = ({ action, fields }: ResourceChange): FieldChange[] =>
-  action === "update"
+  (action === "update"
     ? fields
     : fields.filter(({ field, before, after }) => {
         const value = [...before, ...after].join();
         const isDefault = value === "false" || (field === "status" && value === "active");
         return !["name", "key", "ipv6"].includes(field) && !isDefault;
-      });
+      })
+  ).map((field) => withState(field, action));
 
 /** The verb of the button that undoes a difference. A deleted resource with a secret cannot be restored. */
 export function undoOf({ kind, action }: ResourceChange): "Restore" | "Revert" | undefined {

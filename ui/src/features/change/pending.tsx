@@ -9,6 +9,7 @@ import type { PendingChange } from "../../gen/cvlan/v1/history";
 import { Button } from "../../kit/button";
 import { Dialog, DialogDone } from "../../kit/dialog";
 import { dialogOpen } from "../../kit/open";
+import { UserName } from "../../kit/person";
 import { ProblemBox } from "../../kit/problem";
 import { StateMark } from "../../kit/state";
 import { countdown, timeFull } from "../../lib/format";
@@ -101,7 +102,7 @@ function Pending({ tenant, change, mayWrite }: { tenant: Tenant; change: Pending
             unless it is confirmed.{" "}
             {change.actor?.name && (
               <span className="text-muted">
-                By <bdi>{change.actor.name}</bdi>
+                By <UserName login={change.actor.name} id={change.actor.id} />
                 {change.reason && (
                   <>
                     : “<bdi>{change.reason}</bdi>”

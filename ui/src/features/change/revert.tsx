@@ -12,8 +12,8 @@ import { dialogOpen } from "../../kit/open";
 import { Skeleton } from "../../kit/panel";
 import { ProblemBox } from "../../kit/problem";
 import { plural } from "../../lib/format";
-import { CONFIRM_TIMEOUT_S } from "../access/confirmation";
-import { Checkbox, Preview, RollbackChoice } from "../access/preview";
+import { Checkbox, Preview } from "../access/preview";
+import { RollbackChoice, useRollback } from "../access/rollback";
 import { changeSend } from "./api";
 import { DiffList, Notes } from "./diff";
 import { notesSplit } from "./model";
@@ -37,7 +37,6 @@ function RevertDialog({ tenantId, title, verb, request, subject, onClose }: Reve
   const [keys] = useState(keysCreate);
   const [force, setForce] = useState(false);
   const [prune, setPrune] = useState(request.prune ?? false);
-  const [rollsBack, setRollsBack] = useState(false);
   const [isReplanned, setReplanned] = useState(false);
   const [applied, setApplied] = useState<ChangePlan>();
   const [undone, setUndone] = useState<ChangeNote[]>([]);
@@ -57,12 +56,13 @@ function RevertDialog({ tenantId, title, verb, request, subject, onClose }: Reve
     gcTime: 0,
   });
   const plan = dryRun.error ? undefined : dryRun.data;
+  const rollback = useRollback(tenantId, plan?.access, false);
   const hasNote = (code: string) => plan?.notes.some((note) => note.code === code);
 
   const submit = async (reason: string) => {
     setReplanned(false);
     try {
-      const options = { keys, reason, confirmWithin: rollsBack ? CONFIRM_TIMEOUT_S : 0 };
+      const options = { keys, reason, confirmWithin: rollback.seconds };
       const done = await changeSend(api.changeRevert, tenantId, { ...body, plannedAt: plan?.plannedAt ?? "" }, options);
       for (const noun of ["diff", "pending-changes"]) void client.invalidateQueries({ queryKey: [noun, tenantId] });
       if (notesSplit(done.notes).caveats.length > 0) setApplied(done);
@@ -114,7 +114,7 @@ function RevertDialog({ tenantId, title, verb, request, subject, onClose }: Reve
           </Checkbox>
         )}
         <RevocationChoices notes={plan?.notes ?? []} undone={undone} onChange={setUndone} />
-        <RollbackChoice value={rollsBack} onChange={setRollsBack} />
+        <RollbackChoice {...rollback} />
       </div>
     </FormDialog>
   );

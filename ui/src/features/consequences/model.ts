@@ -62,6 +62,7 @@ const EFFECTS: Readonly<Record<string, Sentences>> = {
     ),
   key_set: joined("This account, or one that it created, replaced the key of"),
   password_set: joined("This account, or one that it created, set the password of"),
+  password_known: joined("Added with a password that this account had set"),
   role_set: joined("This account, or one that it created, set the role of"),
   identity_set: joined("This account, or one that it created, changed the single sign-on of"),
   paused: joined("Webhooks that pause until they get a URL again", ({ name }) => name),

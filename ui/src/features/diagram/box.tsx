@@ -1,6 +1,7 @@
 /** A source or a destination in a diagram. */
 import { type IconName, IconShape } from "../../kit/icon";
-import { cutMiddle, personName } from "../../lib/format";
+import { type UserFinder, userTitle } from "../../kit/person";
+import { cutMiddle } from "../../lib/format";
 import type { Box } from "./layout";
 import { FOCUS_RING, type Sizes } from "./sizes";
 
@@ -26,14 +27,20 @@ const KINDS: Readonly<Record<string, Partial<BoxText>>> = {
   "same-user": { icon: "laptop", name: "Own machines", kind: "same user" },
 };
 
-export function boxText(selector: string): BoxText {
+/** Minimum length of a kind or a login name that is cut to fit beside the detail. */
+const KIND_MIN = 9;
+
+export function boxText(selector: string, findUser: UserFinder): BoxText {
   const known = KINDS[selector.split(":")[0] ?? ""];
   const name = known ? selector.replace(/^[a-z]+:/, "") : selector;
-  return { icon: "networks", kind: "range", name: known?.kind === "user" ? personName(name) : name, ...known };
+  const user = known?.kind === "user" ? findUser(name) : undefined;
+  if (user?.displayName) return { icon: "user", name: userTitle(user), kind: name };
+  return { icon: "networks", kind: "range", name, ...known };
 }
 
 export function BoxShape({ box, text, sizes, isLit }: { box: Box; text: BoxText; sizes: Sizes; isLit: boolean }) {
   const textX = sizes.hasIcon ? 42 : 6;
+  const detail = sizes.hasIcon && text.detail ? ` · ${text.detail}` : "";
   return (
     <g transform={`translate(${box.side === "from" ? 0 : sizes.width - sizes.box} ${box.top + box.height / 2})`}>
       <rect
@@ -52,8 +59,8 @@ export function BoxShape({ box, text, sizes, isLit }: { box: Box; text: BoxText;
         {cutMiddle(text.name, sizes.characters)}
       </text>
       <text x={textX} y="12" className="fill-muted text-2xs">
-        {text.kind}
-        {sizes.hasIcon && text.detail && ` · ${text.detail}`}
+        {cutMiddle(text.kind, Math.max(KIND_MIN, sizes.smallCharacters - detail.length))}
+        {detail}
       </text>
     </g>
   );

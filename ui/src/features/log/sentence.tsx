@@ -3,7 +3,7 @@
 import type { LogEvent } from "../../api/types";
 import type { Change } from "../../gen/cvlan/v1/history";
 import type { SentencePart } from "../../gen/cvlan/v1/sentence";
-import { personName } from "../../lib/format";
+import { UserName } from "../../kit/person";
 import { thingHref } from "./links";
 
 /** An event or a whole command. */
@@ -46,7 +46,7 @@ function Part({ part, event }: { part: SentencePart; event: Described }) {
   if (!part.kind) return part.text;
   if (part.kind === "quote") return <bdi>{part.text}</bdi>;
   const href = thingHref(part, event);
-  const name = part.kind === "user" ? <bdi title={part.text}>{personName(part.text)}</bdi> : <bdi>{part.text}</bdi>;
+  const name = part.kind === "user" ? <UserName login={part.text} id={part.id} /> : <bdi>{part.text}</bdi>;
   if (!href) return <span className="font-semibold">{name}</span>;
   return (
     <a href={href} className="relative z-1 font-semibold hover:text-accent hover:underline">

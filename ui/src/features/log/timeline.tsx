@@ -207,7 +207,7 @@ const EventLine = memo(function EventLine({ event, seq, open, onToggle, showTena
   );
 });
 
-const TOKEN_CLASSES = { key: "text-accent", text: "text-ok", other: "text-warn", plain: "text-muted" } as const;
+const TOKEN_CLASSES = { key: "text-accent", text: "text-ok", other: "text-text", plain: "text-muted" } as const;
 
 export function EventJson({ event }: { event: LogEvent }) {
   const json = JSON.stringify(event, null, 2);

@@ -4,6 +4,7 @@ import * as api from "../../gen/api";
 import type { LoginRecord } from "../../gen/cvlan/v1/login";
 import { Icon } from "../../kit/icon";
 import { Pager, usePages } from "../../kit/pager";
+import { UserName } from "../../kit/person";
 import { type Column, Detail, NoRows, QueryState, Table } from "../../kit/table";
 import { type Options, optionOf } from "../../lib/filter";
 import { clock, count, day, timeFull } from "../../lib/format";
@@ -47,10 +48,12 @@ const labelOf = (options: Options, value: string) => (value && new Map(options).
 const columnsOf = (showsTenant: boolean): Column<LoginRecord>[] => [
   {
     title: "Account",
-    render: ({ user, tenant, server }) => (
+    render: ({ user, userId, tenant, server }) => (
       <>
         {user ? (
-          <bdi className="font-semibold">{user}</bdi>
+          <span className="font-semibold">
+            <UserName login={user} id={userId} />
+          </span>
         ) : (
           <span className="text-muted">{server ? "No user" : "Unknown account"}</span>
         )}

@@ -34,14 +34,14 @@ export function useMachines(tenant: Tenant | undefined, { cvlanId, text }: Serve
   const id = tenant?.id ?? "";
   const query = useNodes(id, cvlanId, text);
   const session = useSession();
-  // Loads the users into the directory, so that events link to them.
-  useUsers(id, id !== "" && session.state === "in" && mayReadUsers(session.user, id));
+  const users = useUsers(id, id !== "" && session.state === "in" && mayReadUsers(session.user, id));
   const sources = {
     cvlans: useCvlans(id).data?.items ?? NONE,
     tokens: useTokens(id).data?.items ?? NONE,
     refusals: useRefusals(id).data?.items ?? NONE,
     routes: useRoutes(id, ROUTES_MS).data?.items ?? NONE,
     gateways: useGateways(id).data?.items ?? NONE,
+    users: users.data?.items ?? NONE,
     nowMs: useMinute(),
   };
   const nodes = query.data?.items;

@@ -1,6 +1,6 @@
 import { describe, expect, it } from "vitest";
 import type { Node, Refusal } from "../../api/types";
-import { CVLAN, NODE, REFUSAL, TOKEN } from "../../gen/api";
+import { CVLAN, NODE, REFUSAL, TOKEN, USER } from "../../gen/api";
 import { filterHolds, filterParse } from "./filter";
 import { groupsOf, rowBounds, rowsWithin, WIDE } from "./layout";
 import {
@@ -8,6 +8,7 @@ import {
   machinesOf,
   machinesSort,
   machinesSplit,
+  onlineText,
   type Sources,
   sortParse,
   sortText,
@@ -125,4 +126,19 @@ describe("the visible rows", () => {
   it("have no titles if nothing needs attention", () => {
     expect(groupsOf(0, 3, WIDE)[1]).toMatchObject({ index: 0, top: 36 });
   });
+});
+
+it("the heading counts devices as the views do", () => {
+  const device = (state: string) => node(state, { tokenId: "", state });
+  const textOf = (...nodes: Node[]) => onlineText(machinesOf({ ...sources, nodes }, NOW));
+  expect(textOf(node("web"), device("offline"), device("device"))).toBe("1 of 3 online, 1 unknown");
+  expect(textOf(node("web"), device("disabled"))).toBe("1 of 2 online, 1 inactive");
+  expect(textOf(device("device"))).toBe("");
+});
+
+it("owners are sorted by the names that the list shows", () => {
+  const nodes = ["ada", "bob"].map((owner) => node(owner, { owner, ownerId: owner }));
+  const users = [{ ...USER, id: "ada", displayName: "Zoe" }];
+  const sorted = machinesSort(machinesOf({ ...sources, nodes, users, refusals: [] }, NOW), sortParse("owner"));
+  expect(sorted.map(({ owner }) => owner)).toEqual(["bob", "ada"]);
 });

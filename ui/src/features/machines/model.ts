@@ -1,9 +1,9 @@
 /** The rows of the list of machines: the nodes of all networks, and machines that were refused. Pure. */
-import type { Cvlan, Node, Refusal, Token } from "../../api/types";
+import type { Cvlan, Node, Refusal, Token, User } from "../../api/types";
 import type { Route } from "../../gen/cvlan/v1/route";
 import type { Gateway } from "../../gen/cvlan/v1/vrouter";
 import { toneCompare } from "../../kit/state";
-import { naturalCompare, plural, versionShort } from "../../lib/format";
+import { count, naturalCompare, plural, versionShort } from "../../lib/format";
 import { inOrder } from "../../live/fold";
 import { nodeTextsLine } from "../node/fields";
 import { type Condition, isDevice, type Loss, nodeCondition, nodePaths } from "../node/state";
@@ -17,7 +17,10 @@ export interface Machine {
   /** Undefined for a machine that was refused. */
   node: Node | undefined;
   network: string;
+  /** The login name. */
   owner: string;
+  /** The owner's display name, if it is known. */
+  ownerName?: string | undefined;
   address: string;
   system: NodeSystem;
   /** Of its agent or app. */
@@ -38,6 +41,7 @@ export interface Sources {
   refusals: readonly Refusal[];
   routes: readonly Route[];
   gateways: readonly Gateway[];
+  users?: readonly User[];
 }
 
 /** A refused machine is listed for one day after its last attempt. */
@@ -103,6 +107,7 @@ class JoinedMachine implements Machine {
     readonly node: Node,
     readonly network: string,
     readonly losses: readonly Loss[] | undefined,
+    readonly ownerName: string | undefined,
   ) {
     this.id = node.id;
     this.name = node.name;
@@ -162,6 +167,7 @@ function refusalsOpen({ refusals, nodes }: Sources, nowMs: number): Refusal[] {
 export function machinesOf(sources: Sources, nowMs: number, before: readonly Machine[] = []): Machine[] {
   const networks = new Map(sources.cvlans.map(({ id, name }) => [id, name]));
   const tokens = new Map(sources.tokens.map(({ id, cvlanId }) => [id, cvlanId]));
+  const names = new Map(sources.users?.map(({ id, displayName }) => [id, displayName]));
   const lossesBy = lossesOf(sources);
   const old = inOrder(before.filter(({ node }) => node));
   const refused = refusalsOpen(sources, nowMs).map((refusal) =>
@@ -171,8 +177,10 @@ export function machinesOf(sources: Sources, nowMs: number, before: readonly Mac
     const network = networks.get(node.cvlanId) ?? "";
     const losses = lossesBy.get(node.id);
     const known = old(node.id);
-    const isSame = known?.node === node && known.network === network && known.losses === losses;
-    return isSame ? known : new JoinedMachine(node, network, losses);
+    const ownerName = names.get(node.ownerId);
+    const isSame =
+      known?.node === node && known.network === network && known.losses === losses && known.ownerName === ownerName;
+    return isSame ? known : new JoinedMachine(node, network, losses, ownerName);
   });
   return refused.concat(joined);
 }
@@ -193,10 +201,12 @@ export function sortParse(text: string): Sort {
 
 export const sortText = ({ key, descending }: Sort) => (descending ? `-${key}` : key === "name" ? "" : key);
 
+const ownerKey = ({ owner, ownerName }: Machine) => ownerName?.toLowerCase() ?? owner;
+
 const COMPARES: Readonly<Record<SortKey, (a: Machine, b: Machine) => number>> = {
   name: (a, b) => naturalCompare(a.name, b.name),
   state: (a, b) => toneCompare(a.condition.tone, b.condition.tone),
-  owner: (a, b) => naturalCompare(a.owner, b.owner),
+  owner: (a, b) => naturalCompare(ownerKey(a), ownerKey(b)),
   network: (a, b) => naturalCompare(a.network, b.network),
   address: (a, b) => naturalCompare(a.address, b.address),
   version: (a, b) => naturalCompare(a.version, b.version),
@@ -261,11 +271,21 @@ export function machinesCount(machines: readonly Machine[]): number {
 export const rowsCount = ({ needs, others }: Record<"needs" | "others", readonly Machine[]>): number =>
   machinesCount(needs) + others.length;
 
-/** Counts the enabled machines and apps, and those of them that pass traffic. */
-export function machinesWorking(machines: readonly Machine[]): { connected: number; working: number } {
-  const connected = machines.filter(({ node }) => node && !isDevice(node) && node.status === "active");
-  const working = connected.filter(({ condition: { tone } }) => tone === "ok" || tone === "warn");
-  return { connected: connected.length, working: working.length };
+/** 5 of 12 online, 3 unknown, 1 inactive. With the view "Offline", these add up to the view "All". */
+export function onlineText(machines: readonly Machine[]): string {
+  const inState = (state: string) => machines.filter(({ node }) => node?.state === state).length;
+  const [total, unknown] = [machinesCount(machines), inState("device")];
+  if (total === unknown) return "";
+
+  const online = inState("online");
+  const inactive = total - online - unknown - inState("offline");
+  return [
+    `${count(online)} of ${count(total)} online`,
+    unknown > 0 && `${count(unknown)} unknown`,
+    inactive > 0 && `${count(inactive)} inactive`,
+  ]
+    .filter(Boolean)
+    .join(", ");
 }
 
 /** 5 agents, 3 apps, 1 device. */

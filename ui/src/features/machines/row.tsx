@@ -1,10 +1,10 @@
 import type { MouseEvent, ReactNode } from "react";
 import { Ends } from "../../kit/ends";
 import { Pill } from "../../kit/panel";
-import { Person } from "../../kit/person";
+import { Person, userText } from "../../kit/person";
 import { StateMark, TONE_TEXT } from "../../kit/state";
 import { Tags } from "../../kit/tags";
-import { age, personName, timeFull } from "../../lib/format";
+import { age, timeFull } from "../../lib/format";
 import { ROUTE_ANY, routeHref } from "../../lib/route";
 import { nodeTextsLine } from "../node/fields";
 import { conditionWords, isDevice, pathText } from "../node/state";
@@ -58,7 +58,8 @@ const CELL = "truncate border-b border-line/60 px-2.5 first:pl-3.5";
 
 export function MachineRow(props: RowProps) {
   const { machine, context, needsAttention, index } = props;
-  const remedy = machine.condition.remedies.join("; ");
+  const { text, brief, remedies } = machine.condition;
+  const remedy = [...(brief ? [text] : []), ...remedies].join("; ");
   const edge = needsAttention ? "[&>td]:border-b-0" : "";
   return (
     <>
@@ -126,18 +127,24 @@ const words = ({ machine: { condition, node }, context: { now } }: RowProps): st
 
 function NarrowCells(props: RowProps) {
   const { machine } = props;
-  const { tone } = machine.condition;
+  const { tone, text, brief = text } = machine.condition;
+  const owner = userText({ name: machine.owner, displayName: machine.ownerName });
+  const [first, ...others] = [owner, machine.address, machine.network].filter(Boolean);
   return (
     <>
       <td className={CELL}>
         <Name {...props}>
           <span className={`flex items-center gap-1.5 text-xs ${TONE_TEXT[tone]}`}>
             <StateMark tone={tone} className="size-3" />
-            <span className="truncate">
-              {tone === "ok" ? "" : `${words(props)} · `}
-              <span className="text-muted">
-                {[personName(machine.owner), machine.network, machine.address].filter(Boolean).join(" · ")}
+            {/* A later fact that does not fit wraps out of sight, so that no address is cut in the middle. */}
+            <span className="flex h-lh min-w-0 flex-wrap overflow-hidden whitespace-pre">
+              <span className="flex min-w-0">
+                {tone !== "ok" && <span>{first ? `${brief} · ` : brief}</span>}
+                <span className="truncate text-muted">{first}</span>
               </span>
+              {others.map((fact) => (
+                <span key={fact} className="text-muted">{` · ${fact}`}</span>
+              ))}
             </span>
           </span>
         </Name>
@@ -163,13 +170,13 @@ function About({ machine: { node } }: RowProps) {
 
 /** The column "Last seen" has the time. */
 function State({ machine: { condition, node } }: RowProps) {
-  const { tone, text } = condition;
+  const { tone, text, brief = text } = condition;
   const path = node && tone === "ok" && pathText(node);
   return (
     <span className="flex items-center gap-2">
       <StateMark tone={tone} />
       <span className="min-w-0">
-        <span className={`line-clamp-2 leading-4.5 whitespace-normal ${TONE_TEXT[tone]}`}>{text}</span>
+        <span className={`line-clamp-2 leading-4.5 whitespace-normal ${TONE_TEXT[tone]}`}>{brief}</span>
         {path && <span className="block text-xs text-muted">{path}</span>}
       </span>
     </span>
@@ -183,7 +190,7 @@ const CELLS: Readonly<Record<ColumnName, (props: RowProps) => ReactNode>> = {
     </Name>
   ),
   state: (props) => <State {...props} />,
-  owner: ({ machine }) => machine.owner && <Person login={machine.owner} />,
+  owner: ({ machine }) => machine.owner && <Person name={machine.owner} displayName={machine.ownerName} />,
   network: ({ machine }) => machine.network,
   address: ({ machine }) => machine.address,
   system: (props) => <System {...props} />,
@@ -238,7 +245,7 @@ function System({ machine: { system, version, node }, context: { newest } }: Row
   return (
     <>
       <span className="block truncate">{system.name.replace(/ \d.*/, "")}</span>
-      <span className={`num block truncate text-xs ${isOld ? "text-warn" : "text-muted"}`}>
+      <span className="num block truncate text-xs text-muted">
         {node && isDevice(node) ? "Device" : version && `${node?.app ? "App" : "Agent"} ${version}`}
         {isOld && <span title={`Upgrade available: ${newest}`}> ↑</span>}
       </span>

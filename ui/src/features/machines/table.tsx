@@ -257,11 +257,11 @@ interface Column {
 /** The name has the width that the others leave. */
 const COLUMNS: readonly Column[] = [
   { name: "name", label: "Machine", width: "", sort: "name" },
-  { name: "state", label: "State", width: "w-44", sort: "state" },
-  { name: "owner", label: "Owner", width: "w-38", from: 760, sort: "owner" },
-  { name: "network", label: "Network", width: "w-24", from: 860, sort: "network" },
+  { name: "state", label: "State", width: "w-50", sort: "state" },
+  { name: "owner", label: "Owner", width: "w-42 min-[90rem]:w-54", from: 800, sort: "owner" },
+  { name: "network", label: "Network", width: "w-24", from: 900, sort: "network" },
   { name: "address", label: "Address", width: "w-36", sort: "address" },
-  { name: "system", label: "System", width: "w-31", from: 1_000, sort: "version" },
+  { name: "system", label: "System", width: "w-31", from: 1_040, sort: "version" },
   { name: "seen", label: "Last seen", width: "w-26 text-right", sort: "seen" },
 ];
 

@@ -29,7 +29,7 @@ import {
   machinesFilter,
   machinesSort,
   machinesSplit,
-  machinesWorking,
+  onlineText,
   rowsCount,
   type Sort,
   sortParse,
@@ -110,7 +110,11 @@ export function MachinesView({ user, tenant, route }: MachinesProps) {
         </div>
       )}
       {!failed && !loaded && <Skeleton rows={8} />}
-      {all.machines?.length === 0 && <FirstMachine {...{ user, tenant }} cvlans={cvlans.data?.items ?? []} />}
+      {all.machines?.length === 0 && (
+        <div className="overflow-y-auto">
+          <FirstMachine {...{ user, tenant }} cvlans={cvlans.data?.items ?? []} />
+        </div>
+      )}
       {loaded && loaded.length > 0 && (
         <>
           {filling && (
@@ -122,7 +126,7 @@ export function MachinesView({ user, tenant, route }: MachinesProps) {
           <ViewTabs {...{ tenant, nowMs }} shown={address} machines={all.machines} />
           <FilterField {...{ shown, filter, total, isLoading }} found={rowsCount(rows)} onType={setTyped} />
           {isPartial && (
-            <p className="gutter pb-2 text-xs text-warn">
+            <p className="gutter pb-2 text-xs text-muted">
               The list shows at most {count(NODES_MAX)} machines at a time. Text and network filters search all
               machines.
             </p>
@@ -159,7 +163,7 @@ interface HeadProps {
 const NONE: readonly Machine[] = [];
 
 function Head({ tenant, machines = NONE, mayWrite, ...props }: HeadProps) {
-  const { connected, working } = useMemo(() => machinesWorking(machines), [machines]);
+  const online = useMemo(() => onlineText(machines), [machines]);
   const kinds = useMemo(() => kindsText(machines), [machines]);
   const cvlans = cvlansBySize(props.cvlans);
   const [cvlan] = cvlans;
@@ -169,7 +173,7 @@ function Head({ tenant, machines = NONE, mayWrite, ...props }: HeadProps) {
   return (
     <PageHead
       title="Machines"
-      more={[connected > 0 && `${count(working)} of ${count(connected)} online`, kinds].filter(Boolean).join(" · ")}
+      more={[online, kinds].filter(Boolean).join(" · ")}
       actions={
         mayWrite &&
         cvlan && (

@@ -10,9 +10,10 @@ import { TextBlock } from "../../kit/copy";
 import { Dialog, FormDialog } from "../../kit/dialog";
 import { Choice, Field, Select } from "../../kit/field";
 import { Skeleton } from "../../kit/panel";
+import { UserName } from "../../kit/person";
 import { ProblemBox } from "../../kit/problem";
 import { QrCode } from "../../kit/qr";
-import { count, personName, plural, words } from "../../lib/format";
+import { count, plural, words } from "../../lib/format";
 import { qrDraw } from "../../lib/qr";
 import { blobSave } from "../../lib/save";
 import { LockConsequences } from "../consequences/list";
@@ -139,8 +140,8 @@ export function DeviceKeyDialog({ tenant, cvlan, node, onClose }: Omit<ConfigPro
     >
       {node.owner && (
         <p role="alert" className="rounded-lg border border-warn/40 bg-warn-wash px-3 py-2 text-warn">
-          {node.name} belongs to {personName(node.owner)}. You will hold its private key, and its owner can never again
-          replace the key in My machines.
+          {node.name} belongs to <UserName login={node.owner} />. You will hold its private key, and its owner can never
+          again replace the key in My machines.
           {node.configReplaceable && " Unless the device was lost or stolen, ask its owner to choose “New key” there."}
         </p>
       )}

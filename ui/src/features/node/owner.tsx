@@ -8,7 +8,8 @@ import { FormDialog } from "../../kit/dialog";
 import { Field } from "../../kit/field";
 import { dialogOpen } from "../../kit/open";
 import { Pill } from "../../kit/panel";
-import { expiryOf, personName, timeFull } from "../../lib/format";
+import { UserName } from "../../kit/person";
+import { expiryOf, timeFull } from "../../lib/format";
 import { useMinute } from "../../lib/hooks";
 import { shownHref } from "../machines/views";
 import { useAllowedNodeActions } from "../role/api";
@@ -106,12 +107,8 @@ export function NodeOwner({ user, tenant, node }: OwnerProps) {
   return (
     <span className="flex flex-wrap items-baseline gap-x-4">
       {node.owner ? (
-        <a
-          href={shownHref(tenant.slug, { filter: `owner ${node.owner}` })}
-          title={node.owner}
-          className={`${link} wrap-anywhere`}
-        >
-          {personName(node.owner)}
+        <a href={shownHref(tenant.slug, { filter: `owner ${node.owner}` })} className={`${link} wrap-anywhere`}>
+          <UserName login={node.owner} />
         </a>
       ) : (
         <span className="text-muted">{node.ownerId ? "a deleted user" : "none"}</span>

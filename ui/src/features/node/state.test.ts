@@ -41,6 +41,7 @@ it.each<[string, string, string, string, Node]>([
 it("an offline machine needs attention only if a subnet depends on it", () => {
   expect(nodeCondition({ ...machine, attention: "outage" }, [loss])).toEqual({
     tone: "bad",
+    brief: "Offline",
     text: "Offline: no machine reaches 192.168.1.0/24",
     remedies: ["switch it on"],
   });
@@ -64,7 +65,7 @@ it.each([
 ])("its path is “%s”", (words, node) => expect(pathText(node)).toBe(words));
 
 it.each<[string, Partial<Node>]>([
-  ["Ask Ann Lee to choose “New key” in My machines.", { owner: "ann.lee", configReplaceable: true }],
+  ["Ask its owner to choose “New key” in My machines.", { owner: "ann.lee", configReplaceable: true }],
   ["Issue a new file with “New key”", { owner: "ann.lee" }],
   ["Issue a new file with “New key”", {}],
 ])("an outdated file has the remedy: %s", (remedy, more) => {

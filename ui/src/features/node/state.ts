@@ -2,7 +2,7 @@
 import type { Node } from "../../api/types";
 import type { Fault } from "../../gen/cvlan/v1/sync";
 import type { Tone } from "../../kit/state";
-import { moment, personName } from "../../lib/format";
+import { moment } from "../../lib/format";
 
 /** A fault in few words: tunnel down, offline. */
 export const faultWords = ({ code }: Fault): string => code.replace(/^(node|vrouter)_/, "").replaceAll("_", " ");
@@ -17,6 +17,8 @@ const isTotal = ({ networks }: Partial<Fault>) => (networks ?? []).length === 0;
 export interface Condition {
   tone: Tone;
   text: string;
+  /** Replaces a `text` of unbounded length in a cell of a table. */
+  brief?: string;
   /** From the controller and the agent. */
   remedies: readonly string[];
 }
@@ -48,7 +50,7 @@ export function nodeCondition(node: Node, losses: readonly Loss[] = []): Conditi
   const condition = connectionCondition(node, losses);
   if (node.attention !== "config_outdated") return condition;
   const step = node.configReplaceable
-    ? `Ask ${personName(node.owner ?? "its owner")} to choose “New key” in My machines.`
+    ? "Ask its owner to choose “New key” in My machines."
     : "Issue a new file with “New key”, and import it on the device.";
   const remedy = `${configWords(node)}. ${step}`;
   const text = node.state === "device" ? "Configuration outdated" : `${condition.text}, configuration outdated`;
@@ -108,7 +110,12 @@ function connectionCondition(node: Node, losses: readonly Loss[]): Condition {
       }
       const unreachable = losses.map(({ what }) => what).join(", ");
       const remedies = [...new Set(losses.map(({ remedy }) => remedy))];
-      return { tone: "bad", text: `${OFFLINE}: no machine reaches ${unreachable || "what is behind it"}`, remedies };
+      return {
+        tone: "bad",
+        brief: OFFLINE,
+        text: `${OFFLINE}: no machine reaches ${unreachable || "what is behind it"}`,
+        remedies,
+      };
     }
     case "online":
       return node.attention === "degraded" ? { tone: "warn", text: "Degraded", remedies: warningsOf(node) } : ONLINE;

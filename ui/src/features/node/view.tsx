@@ -12,7 +12,7 @@ import { listHref } from "../machines/views";
 import { useAllowedNodeActions } from "../role/api";
 import { useShowsFlows } from "../traffic/api";
 import { Connections } from "../traffic/flows";
-import { mayManageNetworks, mayReadLog } from "../user/model";
+import { mayManageNetworks, mayReadLog, mayReadUsers } from "../user/model";
 import { useNode } from "./api";
 import { ApprovalBar } from "./approval";
 import { NodeActions, NodeFacts, NodeState } from "./details";
@@ -42,7 +42,7 @@ export function NodeView({ user, tenant, cvlan, name }: ViewProps) {
     return <NodeGone {...{ parent, name }} error={lone.error ?? query.error} />;
   }
   const isPending = node.state === "pending_approval";
-  const access = <NodeAccess key={node.id} {...{ tenant, node }} />;
+  const access = <NodeAccess key={node.id} {...{ tenant, node }} showsUsers={mayReadUsers(user, tenant.id)} />;
   return (
     <section aria-label={`Machine ${node.name}`} className="flex min-h-0 flex-1 flex-col">
       <PageHead

@@ -1,6 +1,7 @@
 import type { Tenant, User } from "../../api/types";
 import type { Rollout } from "../../gen/cvlan/v1/rollout";
 import { Empty, PageBody, PageHead, Skeleton } from "../../kit/panel";
+import { UserName } from "../../kit/person";
 import { ProblemBox } from "../../kit/problem";
 import { Rows } from "../../kit/section";
 import { StateMark, TONE_TEXT } from "../../kit/state";
@@ -65,7 +66,12 @@ function Row({ tenant, rollout }: { tenant: Tenant; rollout: Rollout }) {
           <span className={`ml-1 ${TONE_TEXT[tone]}`}>{label}</span>
           <p className="text-xs text-muted" title={timeFull(createdAt)}>
             Started {createdAt && moment(createdAt, now)}
-            {createdBy?.name && ` by ${createdBy.name}`}
+            {createdBy?.name && (
+              <>
+                {" "}
+                by <UserName login={createdBy.name} id={createdBy.id} />
+              </>
+            )}
           </p>
         </div>
       </div>

@@ -4,6 +4,7 @@ import type { Rollout } from "../../gen/cvlan/v1/rollout";
 import { Button } from "../../kit/button";
 import { dialogOpen } from "../../kit/open";
 import { Fact, PageBody, PageHead, Skeleton } from "../../kit/panel";
+import { UserName } from "../../kit/person";
 import { ProblemBox } from "../../kit/problem";
 import { StateMark, TONE_TEXT } from "../../kit/state";
 import { count, plural, short, timeFull } from "../../lib/format";
@@ -56,7 +57,12 @@ function Summary({ rollout }: { rollout: Rollout }) {
       <dl className="grid gap-1.5">
         <Fact term="Started">
           {timeFull(createdAt)}
-          {createdBy?.name && ` by ${createdBy.name}`}
+          {createdBy?.name && (
+            <>
+              {" "}
+              by <UserName login={createdBy.name} id={createdBy.id} />
+            </>
+          )}
         </Fact>
         {finishedAt && <Fact term="Finished">{timeFull(finishedAt)}</Fact>}
         <Fact term="Steps">One canary, then {stepSize ? plural(stepSize, "machine") : "5%, then 25%"} per step</Fact>

@@ -5,6 +5,7 @@ import type { Tenant, User } from "../../api/types";
 import type { DiffItem } from "../../gen/cvlan/v1/history";
 import { Button } from "../../kit/button";
 import { Skeleton } from "../../kit/panel";
+import { UserName } from "../../kit/person";
 import { ProblemBox } from "../../kit/problem";
 import { count, timeFull } from "../../lib/format";
 import { ROUTE_ANY, type Route } from "../../lib/route";
@@ -122,7 +123,10 @@ function Origins({ item: { origins } }: { item: DiffItem }) {
     <div className="min-w-0 text-muted wrap-anywhere phone:order-last phone:col-span-2 phone:pl-6">
       {origins.map(({ seq, actor, time, reason }) => (
         <p key={seq}>
-          <bdi className="font-medium text-text">{actor?.name || actor?.kind}</bdi> ·{" "}
+          <span className="font-medium text-text">
+            {actor?.name ? <UserName login={actor.name} id={actor.id} /> : actor?.kind}
+          </span>{" "}
+          ·{" "}
           <time dateTime={time} title={timeFull(time)}>
             {time && timeLabel(Date.parse(time), Date.now())}
           </time>

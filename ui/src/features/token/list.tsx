@@ -20,7 +20,7 @@ interface ListProps {
 }
 
 export function TokensPartial() {
-  return <p className="py-2 text-xs text-warn">Only the tenant's newest {count(TOKENS_MAX)} tokens are loaded.</p>;
+  return <p className="py-2 text-xs text-muted">Only the tenant's newest {count(TOKENS_MAX)} tokens are loaded.</p>;
 }
 
 /** Tokens, with the valid ones first. */

@@ -24,7 +24,7 @@ export function Coverage({ of, open = false, className = "" }: CoverageProps) {
       className={`group bg-ground px-4 text-sm text-muted wrap-anywhere ${className}`}
     >
       <summary className="flex list-none items-start gap-2 py-2 focus-visible:-outline-offset-2 touch:py-2.5">
-        <Icon name={isFull ? "check" : "info"} className={`mt-0.5 ${first ? "text-warn" : isFull ? "text-ok" : ""}`} />
+        <Icon name={isFull ? "check" : "info"} className={`mt-0.5 ${isFull && !first ? "text-ok" : ""}`} />
         <span className="min-w-0 flex-1">
           {(first || isFull) && (
             <span className="block">

@@ -1,5 +1,6 @@
 /** Draws who connects to whom. Each box and line is a link that narrows the page's filter to it. */
 import type { FlowEdge } from "../../gen/cvlan/v1/flow";
+import { useUserFinder } from "../../kit/person";
 import { wordsOf } from "../access/words";
 import { boxText } from "../diagram/box";
 import { Diagram } from "../diagram/diagram";
@@ -12,6 +13,7 @@ interface DiagramProps {
 }
 
 export function TrafficDiagram({ edges, href }: DiagramProps) {
+  const findUser = useUserFinder();
   return (
     <div className="grid grid-cols-1 gap-2 border-b px-4 py-3">
       <Diagram
@@ -19,7 +21,7 @@ export function TrafficDiagram({ edges, href }: DiagramProps) {
         edges={edges}
         weightOf={connectionsOf}
         boxOf={({ side, selector }) => ({
-          ...boxText(selector),
+          ...boxText(selector, findUser),
           title: `Traffic ${side} ${wordsOf(selector)}`,
           href: href({ [side]: selector }),
         })}

@@ -3,9 +3,10 @@ import type { Tenant } from "../../api/types";
 import type { Flow, FlowEnd } from "../../gen/cvlan/v1/flow";
 import { Icon } from "../../kit/icon";
 import { Pager, usePages } from "../../kit/pager";
+import { userText, useUserFinder } from "../../kit/person";
 import { Section, SectionLink } from "../../kit/section";
 import { type Column, Detail, NoRows, QueryState, Table } from "../../kit/table";
-import { bytes, count, moment, personName, timeFull } from "../../lib/format";
+import { bytes, count, moment, timeFull } from "../../lib/format";
 import { useMinute } from "../../lib/hooks";
 import { ROUTE_ANY, routeHref } from "../../lib/route";
 import { ruleHref } from "../access/rule-links";
@@ -79,8 +80,14 @@ const columnsOf = (tenant: string, now: number): Column<Flow>[] => [
 
 /** The link has the id, because the name is that of the conversation's time. */
 function End({ tenant, end }: { tenant: string; end: FlowEnd }) {
-  const { nodeId, name, owner, address, secondAddress, deleted } = end;
-  const details = [personName(owner), address !== name && address, secondAddress, deleted && "deleted"];
+  const { nodeId, name, owner, ownerId, address, secondAddress, deleted } = end;
+  const findUser = useUserFinder();
+  const details = [
+    userText(findUser(owner, ownerId)),
+    address !== name && address,
+    secondAddress,
+    deleted && "deleted",
+  ];
   return (
     <>
       {nodeId && !deleted ? (

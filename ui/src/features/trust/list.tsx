@@ -8,6 +8,7 @@ import { Copyable } from "../../kit/copy";
 import { FormDialog } from "../../kit/dialog";
 import { dialogOpen } from "../../kit/open";
 import { Fact, Skeleton } from "../../kit/panel";
+import { UserName } from "../../kit/person";
 import { ProblemBox } from "../../kit/problem";
 import { Section } from "../../kit/section";
 import { day, timeFull } from "../../lib/format";
@@ -51,7 +52,13 @@ function TrustLine({ trust, mayWrite }: { trust: Trust; mayWrite: boolean }) {
           <span className="font-medium">{name}</span> <span className="ml-1 text-muted">{grantText(trust)}</span>
           <span className="block text-xs text-muted">
             {lastUsedAt ? `Last used ${day(lastUsedAt)}` : "Never used"}
-            {createdBy && ` · created by ${createdBy.name}${createdBy.deleted ? " (deleted)" : ""}`}
+            {createdBy && (
+              <>
+                {" "}
+                · created by <UserName login={createdBy.name} id={createdBy.id} />
+                {createdBy.deleted && " (deleted)"}
+              </>
+            )}
           </span>
         </span>
         {mayWrite && <IconButton icon="trash" label={`Delete trust ${name}`} onClick={remove} />}

@@ -67,7 +67,7 @@ function offersOf({ me, user, allowed }: ActionsProps) {
 export function RowActions({ isLinkable, ...props }: ActionsProps & { isLinkable: boolean }) {
   const { user } = props;
   return (
-    <span className="flex shrink-0 justify-end not-phone:min-w-32.5">
+    <span className="flex shrink-0 justify-end">
       {isLinkable && (
         <IconButton
           icon="in"

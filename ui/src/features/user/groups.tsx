@@ -12,13 +12,13 @@ import { type Pickable, Picker } from "../../kit/picker";
 import { ProblemBox } from "../../kit/problem";
 import { Section, SectionLink } from "../../kit/section";
 import { QueryState } from "../../kit/table";
-import { ROUTE_ACCESS, routeHref } from "../../lib/route";
+import { ROUTE_USERS, routeHref } from "../../lib/route";
 import { useRefresh } from "../../live/queries";
 import { useGroups } from "../group";
 
 const SUGGESTIONS_MAX = 50;
 
-export const groupsHref = (tenant: Tenant) => routeHref(tenant.slug, ROUTE_ACCESS, "", { show: "groups" });
+export const groupsHref = (tenant: Tenant) => routeHref(tenant.slug, ROUTE_USERS, "", { show: "groups" });
 
 /** Only the provider adds users to a group that has a source. */
 const joinable = (groups: readonly Group[] = [], joined: readonly string[] = []) =>

@@ -3,7 +3,7 @@ import { isPast } from "../../api/past";
 import type { User } from "../../api/types";
 import { USER } from "../../gen/api";
 import { type Permission, ROLES } from "../../gen/roles";
-import { personName, words } from "../../lib/format";
+import { words } from "../../lib/format";
 import { type Fold, itemAdd, itemChange, itemRemove, stamp } from "../../live/fold";
 
 /** Scope: [tenant id], which is empty for cluster-wide users. */
@@ -48,16 +48,6 @@ export const totpRequirementFold: Fold<unknown> = (items, { tenantId = "", totp 
 /** Scope: [tenant id]. The list has the names of groups, and events only their ids. */
 export const userDetailsFold: Fold<User> = (items, { tenantId, group, user }, { args: [scope] }) =>
   tenantId === scope && (group || user?.created) ? undefined : items;
-
-/** A longer title would push the actions off the screen of a phone. */
-const TITLE_MAX = 48;
-
-/** Users can choose their display names, so a page that shows one also shows the login name. */
-export function userTitle({ name, displayName }: User): string {
-  if (!displayName) return personName(name);
-  const characters = [...displayName];
-  return characters.length > TITLE_MAX ? `${characters.slice(0, TITLE_MAX).join("")}…` : displayName;
-}
 
 const isLocalSuperadmin = ({ role, identity, disabled }: User) => role === "superadmin" && !identity && !disabled;
 

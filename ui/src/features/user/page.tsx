@@ -1,6 +1,7 @@
 /** The page of one user of a tenant: account, groups, machines, access, connections and logins. */
 import type { Tenant, User } from "../../api/types";
 import { PageBody, PageHead } from "../../kit/panel";
+import { userTitle } from "../../kit/person";
 import { ProblemBox } from "../../kit/problem";
 import { Section, SectionLink } from "../../kit/section";
 import { QueryState } from "../../kit/table";
@@ -16,8 +17,8 @@ import { PageActions } from "./actions";
 import { useUserDetails, useUsers } from "./api";
 import { UserFacts } from "./facts";
 import { UserGroups } from "./groups";
-import { OwnedMachines } from "./list";
-import { mayManageUsers, mayReadLog, userTitle } from "./model";
+import { OwnedMachines } from "./machines";
+import { mayManageUsers, mayReadLog } from "./model";
 import { UserReach } from "./reach";
 import { AccessWarnings } from "./warnings";
 

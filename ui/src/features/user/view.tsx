@@ -1,20 +1,34 @@
 import type { Tenant, User } from "../../api/types";
 import { Empty, PageBody, PageHead } from "../../kit/panel";
-import { SectionTab, SectionTabs } from "../../kit/section";
+import { Section, SectionTab, SectionTabs } from "../../kit/section";
 import { ROUTE_USERS, routeHref, useRoute } from "../../lib/route";
+import { GroupSection, groupAdd } from "../group";
+import type { SectionProps } from "../noun";
 import { ProviderList } from "../provider/list";
 import { UserList } from "./list";
-import { mayReadUsers } from "./model";
+import { mayManageNetworks, mayReadUsers } from "./model";
 import { UserPage } from "./page";
 import { TotpRequirementSection } from "./totp-requirement";
 
-const AUTHENTICATION = "authentication";
+const TABS = [
+  { show: "", title: "Accounts", about: "Who can log in, and with which role" },
+  { show: "groups", title: "Groups", about: "Named sets of users and machines" },
+  { show: "authentication", title: "Authentication", about: "Single sign-on, identity providers and second factors" },
+  { show: "cluster-wide", title: "Cluster-wide users", about: "Superadmins and auditors of all tenants" },
+] as const;
+
+/** Without a tenant, "Accounts" has the cluster-wide users. */
+export function userTabsOf(user: User, tenant: Tenant | undefined) {
+  const isListed = { "": true, groups: tenant, authentication: true, "cluster-wide": tenant && mayReadUsers(user, "") };
+  return TABS.filter(({ show }) => isListed[show]).map(({ show, ...tab }) => ({
+    ...tab,
+    show,
+    href: tenant ? routeHref(tenant.slug, ROUTE_USERS, "", { show }) : routeHref(ROUTE_USERS, "", "", { show }),
+  }));
+}
 
 export function UsersView({ user, tenant }: { user: User; tenant?: Tenant }) {
   const route = useRoute();
-  const showsAuthentication = new URLSearchParams(route.query).get("show") === AUTHENTICATION;
-  const href = (show: string) =>
-    tenant ? routeHref(tenant.slug, ROUTE_USERS, "", { show }) : routeHref(ROUTE_USERS, "", "", { show });
   if (!mayReadUsers(user, tenant?.id ?? "")) {
     return (
       <>
@@ -27,25 +41,38 @@ export function UsersView({ user, tenant }: { user: User; tenant?: Tenant }) {
   }
   if (tenant && route.node) return <UserPage key={route.node} me={user} tenant={tenant} name={route.node} />;
 
-  const Content = showsAuthentication ? Authentication : UserList;
+  const tabs = userTabsOf(user, tenant);
+  const current = tabs.find(({ show }) => show === new URLSearchParams(route.query).get("show"))?.show ?? "";
   return (
     <>
       <PageHead title="Users" more="Who can log in, and with which role." />
       <SectionTabs label="User sections">
-        <SectionTab href={href("")} current={!showsAuthentication}>
-          Accounts
-        </SectionTab>
-        <SectionTab href={href(AUTHENTICATION)} current={showsAuthentication}>
-          Authentication
-        </SectionTab>
+        {tabs.map(({ show, title, href }) => (
+          <SectionTab key={show} href={href} current={show === current}>
+            {title}
+          </SectionTab>
+        ))}
       </SectionTabs>
       <PageBody>
-        {tenant && <Content me={user} tenant={tenant} />}
-        {mayReadUsers(user, "") && <Content me={user} />}
+        {current === "" && <UserList me={user} tenant={tenant} />}
+        {current === "groups" && tenant && <Groups {...{ user, tenant }} />}
+        {current === "authentication" && tenant && <Authentication me={user} tenant={tenant} />}
+        {current === "authentication" && mayReadUsers(user, "") && <Authentication me={user} />}
+        {current === "cluster-wide" && <UserList me={user} />}
       </PageBody>
     </>
   );
 }
+
+const Groups = ({ user, tenant }: SectionProps) => (
+  <Section
+    title={`Groups of ${tenant.slug}`}
+    add={mayManageNetworks(user) && { label: "New group", onClick: () => groupAdd({ user, tenant }) }}
+    flush
+  >
+    <GroupSection {...{ user, tenant }} />
+  </Section>
+);
 
 const Authentication = (props: { me: User; tenant?: Tenant }) => (
   <>

@@ -63,10 +63,7 @@ export function AccessWarnings({ me, tenant, userId }: { me: User; tenant: Tenan
     ));
   };
   return (
-    <section
-      aria-label="Needs attention"
-      className={`grid gap-2 rounded-lg bg-warn-wash px-4 py-2.5 wrap-anywhere ${userId ? "" : "my-2.5"}`}
-    >
+    <section aria-label="Needs attention" className="grid gap-2 rounded-lg bg-warn-wash px-4 py-2.5 wrap-anywhere">
       {items.slice(0, SHOWN_MAX).map((warning) => (
         <div key={`${warning.code} ${warning.id}`} className="flex flex-wrap items-center gap-2">
           <p className="grow basis-80 first-letter:uppercase">{warning.detail}</p>

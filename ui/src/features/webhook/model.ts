@@ -13,8 +13,8 @@ const POLL_INTERVAL_MS = 5_000;
 const refetchInterval = ({ state: { data } }: Query<Snapshot<Webhook>>) =>
   data?.items.some(({ state }) => state) ? POLL_INTERVAL_MS : false;
 
-export const useWebhooks = (tenant: string) =>
-  useList(["webhooks", tenant], api.webhookList, { tenant }, { refetchInterval });
+export const useWebhooks = (tenant: string, showsStates = true) =>
+  useList(["webhooks", tenant], api.webhookList, { tenant }, { refetchInterval: showsStates && refetchInterval });
 
 export const useWebhooksRefresh = (tenant: string) => useRefresh(["webhooks", tenant]);
 

@@ -7,9 +7,11 @@ import { GROUPINGS } from "../../diagram/diagram";
 import type { PreviewedDraft } from "../api";
 import type { MapFilter } from "./model";
 
-export function usePolicyGraph(tenant: string, filter: MapFilter) {
+export function usePolicyGraph(tenant: string, filter: MapFilter, showsUsers: boolean) {
   const key = ["policy-evaluations", tenant, "graph", JSON.stringify(filter)];
-  const params = { tenant, ...filter, by: optionOf(GROUPINGS, filter.by) };
+  // Users without a machine have the access of the machine that they may add.
+  const allUsers = (showsUsers && ["user", "group"].includes(filter.by)) || undefined;
+  const params = { tenant, ...filter, by: optionOf(GROUPINGS, filter.by), allUsers };
   return useItem(key, api.policyGraphGet, params, { placeholderData: keepPreviousData });
 }
 

@@ -2,6 +2,7 @@
 import { type KeyboardEvent, useMemo, useState } from "react";
 import type { PolicyGraph, PolicyGraphEdge } from "../../../gen/cvlan/v1/policy_graph";
 import { Pager } from "../../../kit/pager";
+import { useUserFinder } from "../../../kit/person";
 import { plural } from "../../../lib/format";
 import { boxText } from "../../diagram/box";
 import { Diagram, edgeKey } from "../../diagram/diagram";
@@ -11,7 +12,7 @@ import { useLinePages } from "../../diagram/pages";
 import { labelCharacters } from "../../diagram/sizes";
 import { Warnings } from "../warnings";
 import { wordsOf } from "../words";
-import { byDestination, edgeText, isChange, isPartial, labelOf } from "./model";
+import { byDestination, edgeText, isChange, isPartial, labelOf, sizeText } from "./model";
 import { type MapLinks, SelectedLine } from "./selected";
 
 const GAINED: LineStyle = { tone: "ok" };
@@ -60,6 +61,7 @@ interface GraphProps {
 }
 
 export function AccessGraph({ graph, query, links }: GraphProps) {
+  const findUser = useUserFinder();
   const mode = links ? POLICY : DRAFT;
   const all = useMemo(() => (mode === DRAFT ? graph.edges : byDestination(graph.edges)), [graph, mode]);
   const { edges, pager, range } = useLinePages(all, query);
@@ -81,8 +83,8 @@ export function AccessGraph({ graph, query, links }: GraphProps) {
   const boxOf = ({ side, selector }: Box) => {
     const machines = edges.find((edge) => edge[side] === selector)?.[`${side}Machines`];
     return {
-      ...boxText(selector),
-      detail: machines && !/^(node:|same-user$)/.test(selector) ? plural(machines, "machine") : "",
+      ...boxText(selector, findUser),
+      detail: sizeText(selector, machines ?? 0),
       title: `Access ${side} ${wordsOf(selector)}`,
       href: links?.filtered({ [side]: selector }),
     };

@@ -25,6 +25,12 @@ export function byDestination(edges: readonly PolicyGraphEdge[]): PolicyGraphEdg
   return destinations.flatMap((destination) => edges.filter(({ to }) => to === destination));
 }
 
+/** The number of machines in a box. */
+export function sizeText(selector: string, machines: number): string {
+  if (machines === 0) return /^(user|group):/.test(selector) ? "no machine" : "";
+  return /^(node:|same-user$)/.test(selector) ? "" : plural(machines, "machine");
+}
+
 const SIGNS: Readonly<Record<string, string>> = { gain: "+ ", loss: "− " };
 
 /** As many whole ports as fit: tcp/22, tcp/443 +3. */

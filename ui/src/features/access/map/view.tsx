@@ -24,7 +24,7 @@ export function AccessMap({ tenant, route, policy, selectors, showsUsers }: MapP
   const filter = filterParse(MAP_FILTER, route.query);
   const href = (change: Partial<MapFilter>) => mapHref(tenant.slug, { ...filter, ...change });
   const { bind } = filterEditor(MAP_FILTER, href);
-  const query = usePolicyGraph(tenant.id, filter);
+  const query = usePolicyGraph(tenant.id, filter, showsUsers);
   const graph = query.data?.items[0];
   const isEmpty = graph?.edges.length === 0 && graph.omitted === 0;
 

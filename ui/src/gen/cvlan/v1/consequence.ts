@@ -43,6 +43,7 @@ export interface Consequence {
    * reset the password, or to set the role, of this user. key_set: `created_by` set the current
    * WireGuard key of this device. identity_set: `created_by` linked this user to an identity provider,
    * or edited this provider. A webhook outlives the user who set its URL.
+   * password_known: `created_by` added the resource, or set its key, with a password that the user had set.
    * paused: the user or API key set this webhook's URL, so the webhook sends nothing until it gets a URL again.
    * cut_off: the node loses its peers, because its owner `cause` is deleted or disabled.
    * loses_target: the custom DNS record loses its target `cause`. loses_server: the split DNS domain loses its server `cause`.

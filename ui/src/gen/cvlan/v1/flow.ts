@@ -208,11 +208,13 @@ export interface PolicyUsage {
 /** RuleUsage sums the recorded conversations that a rule matches. */
 export interface RuleUsage {
   rule: string;
-  /** used, unused, or unknown if it covers traffic that was not observed. */
+  /** used, unused, or unknown if it covers traffic that was not observed, or was recorded for less than a week. */
   state: string;
   lastUsedAt?: string | undefined;
   conversations: number;
   connections: string;
   /** For display, one sentence. */
   detail: string;
+  /** Present for an unused allow rule. A deny rule without attempts still protects, and needs no review. */
+  needsReview?: boolean | undefined;
 }

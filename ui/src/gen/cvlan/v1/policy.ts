@@ -437,6 +437,27 @@ export interface PolicyReachList {
     | undefined;
   /** The same warnings, each with its subject. */
   findings: PolicyWarning[];
+  /** With ?by=user, on the first page. Then `items` has only the machines without an owner. */
+  users?: PolicyUserReachList | undefined;
+}
+
+/** PolicyUserReachList lists the enabled users at the other end of allowed connections, by name. */
+export interface PolicyUserReachList {
+  items: PolicyUserReach[];
+}
+
+/** PolicyUserReach is the access of one user, through the user's machines and through a new one. */
+export interface PolicyUserReach {
+  id: string;
+  name: string;
+  /** Empty if the user has none. */
+  displayName: string;
+  /** As in PolicyExplanation.open: the ports that are open for at least one of these machines. */
+  open: string;
+  /** The names of the user's active machines that have the queried access. */
+  machines: string[];
+  /** True if a new machine of the user would have the queried access. It has no tags, and gets the next free address. */
+  newMachine: boolean;
 }
 
 /** PolicyExternalReach lists the external addresses at the other end of allowed connections. */
@@ -459,7 +480,11 @@ export interface PolicyReach {
     | boolean
     | undefined;
   /** Absent if no SSH rule matches. With ?ssh=, the list has only the nodes with a rule for that account. */
-  ssh?: PolicySshAccess | undefined;
+  ssh?:
+    | PolicySshAccess
+    | undefined;
+  /** The login name of the machine's owner. Absent if it has none, or if the caller may not read users. */
+  owner?: string | undefined;
 }
 
 /** PolicyCheck is the response to GET tenants/{t}/policy/check. */

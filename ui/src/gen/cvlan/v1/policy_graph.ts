@@ -41,7 +41,7 @@ export interface PolicyGraphEdge {
   pairs: string;
   /** The number of pairs that the two sets form within CVLANs. */
   possiblePairs: string;
-  /** The number of machines in each set; 0 for external addresses. */
+  /** The number of machines in each set; 0 for external addresses. The new machines of ?allUsers count only in the pairs. */
   fromMachines: number;
   toMachines: number;
   /** Indexes of PolicyGraph.rules, at most 50: the rules that cause the edge, and then others that decide their ports. */

@@ -122,13 +122,18 @@ export interface UserProfile {
 
 /**
  * UserLinkRequest is the body of POST tenants/{t}/users/{user}/link and POST users/{user}/link. It
- * needs a subject or an external name.
+ * needs a subject, an external name, or the user to replace.
  */
 export interface UserLinkRequest {
   /** By id or name. */
   provider: string;
   subject: string;
   externalName: string;
+  /**
+   * The id or name of a duplicate that the directory created after the user's address changed. The link deletes the
+   * duplicate, and gives the user its external name and its groups. Since feature level 12.
+   */
+  replace?: string | undefined;
 }
 
 /**

@@ -1,0 +1,78 @@
+/** The choice of a rollback timer for a change. */
+import { useState } from "react";
+import type { PolicyPreview } from "../../gen/cvlan/v1/policy";
+import { useCvlans } from "../cvlan/model";
+import { useDomains, useRecords } from "../dns/model";
+import { ROUTES_MS } from "../machines/api";
+import { useNodes } from "../node/api";
+import { useRoutes } from "../route";
+import { usePolicy } from "./api";
+import { mayCutOff } from "./own-connection";
+
+/** Seconds until an unconfirmed change is rolled back. */
+const CONFIRM_TIMEOUT_S = 300;
+
+const KEY = "cvlan.rollback";
+
+/** Local storage may be unavailable. */
+function isRemembered(): boolean {
+  try {
+    return localStorage.getItem(KEY) === "true";
+  } catch {
+    return false;
+  }
+}
+
+function remember(isChosen: boolean): void {
+  try {
+    localStorage.setItem(KEY, String(isChosen));
+  } catch {
+    // The choice then applies only to this change.
+  }
+}
+
+/**
+ * The timer is on if the user chose it last time, or if the change could cut off this browser. While the rules await
+ * confirmation, the controller accepts a further edit only with a timer. A revert cannot join them, and clears `mayJoin`.
+ */
+export function useRollback(tenantId: string, preview: Partial<PolicyPreview> | undefined, mayJoin = true) {
+  const joins = Boolean(usePolicy(tenantId).data?.items[0]?.confirmBy) && mayJoin;
+  const isRisky = mayCutOff(location, preview?.losses ?? [], {
+    cvlans: useCvlans(tenantId).data?.items ?? [],
+    nodes: useNodes(tenantId).data?.items ?? [],
+    routes: useRoutes(tenantId, ROUTES_MS).data?.items ?? [],
+    records: useRecords(tenantId).data?.items ?? [],
+    domains: useDomains(tenantId).data?.items ?? [],
+  });
+  const [wasChosen] = useState(isRemembered);
+  const [choice, setChoice] = useState<boolean>();
+  const choose = (isChosen: boolean) => {
+    setChoice(isChosen);
+    remember(isChosen);
+  };
+  const isOn = joins || (choice ?? (wasChosen || isRisky));
+  return { seconds: isOn ? CONFIRM_TIMEOUT_S : 0, isRisky, joins, choose };
+}
+
+export function RollbackChoice({ seconds, isRisky, joins, choose }: ReturnType<typeof useRollback>) {
+  return (
+    <label className="mr-auto flex items-center gap-2 touch:min-h-11">
+      <input
+        type="checkbox"
+        className="size-4 shrink-0 accent-solid"
+        checked={seconds > 0}
+        disabled={joins}
+        onChange={(event) => choose(event.target.checked)}
+      />
+      <span>
+        Roll back after {CONFIRM_TIMEOUT_S / 60} minutes unless I confirm
+        {joins && (
+          <span className="block text-xs text-muted">This edit joins the change that awaits confirmation.</span>
+        )}
+        {isRisky && (
+          <span className="block text-xs text-warn">This change could cut off your connection to the web UI.</span>
+        )}
+      </span>
+    </label>
+  );
+}
