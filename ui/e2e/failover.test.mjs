@@ -30,14 +30,15 @@ step("a phone shows an alert while the second controller is down", async () => {
   if (!controller.join) return;
   await page.setViewportSize({ width: 390, height: 800 });
   await page.goto(`${controller.url}#/`);
-  const alerts = page.getByRole("region", { name: "Cluster alerts" });
   await title("Machines").waitFor();
   await other.kill();
-  await alerts.getByText("m2 is unreachable.").waitFor();
+  const verdict = page.getByRole("region", { name: "Verdict" });
+  await verdict.getByRole("button", { name: "What to do" }).click();
+  await verdict.getByText("controller m2 has been silent").waitFor();
   await fitsWidth();
   await shot("phone-member-lost");
   await other.start();
-  await alerts.getByText("m2 is unreachable.").waitFor({ state: "detached" });
+  await verdict.getByText("controller m2 has been silent").waitFor({ state: "detached" });
   await page.setViewportSize({ width: 1440, height: 900 });
   await page.goto(`${controller.url}#/${slug}/prod`);
 });

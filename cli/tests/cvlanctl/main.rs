@@ -41,6 +41,7 @@ mod settings;
 mod ssh_rules;
 mod ssh_state;
 mod sso;
+mod status;
 mod support_bundle;
 mod takeover;
 mod timeline;

@@ -5,6 +5,8 @@ use crate::declaration::*;
 operations! {
     "network"
 
+    /// Reports whether the network is all right, and what needs attention.
+    StatusGet: GET(Live) "/status" Requires(NetworkRead, Own), () => OK StatusReport [query: query::STATUS];
     /// Lists the tenants that the caller may see.
     TenantList: GET(Past) "/tenants" Requires(NetworkRead, Own), () => OK TenantList [query: query::LIST];
     /// Creates a tenant.

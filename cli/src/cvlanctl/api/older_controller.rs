@@ -8,7 +8,7 @@ use cvlan_proto::v1::ClusterStatus;
 
 /// Returns true if the controller lacks the HTTP route or method. cvlanctl only uses those of its
 /// own version.
-fn is_unknown_route(failure: &Failure) -> bool {
+pub fn is_unknown_route(failure: &Failure) -> bool {
     failure.cause == Some(Unknown::Path) || failure.code == "method_not_allowed"
 }
 

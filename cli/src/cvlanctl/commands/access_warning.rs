@@ -2,14 +2,9 @@
 
 use crate::api::client::Client;
 use crate::api::parsed::Parsed;
-use crate::api::path::path_of;
 use crate::failure::Failure;
-use crate::global::Global;
-use cvlan_operations::{AccessWarningList, BASE};
+use cvlan_operations::AccessWarningList;
 use cvlan_proto::v1;
-
-/// Maximum number of warnings with one code that `status` shows.
-const SHOWN_MAX: usize = 10;
 
 /// Empty for a role that may not list users, and for an older controller. The error is a warning to print.
 pub async fn fetch(client: &mut Client, t: &str) -> Result<Vec<v1::AccessWarning>, String> {
@@ -26,28 +21,6 @@ fn read_response(
         }
         Err(failure) => Err(format!("cannot read the access warnings: {}", failure.detail)),
     }
-}
-
-pub async fn status_fields(client: &mut Client, global: &Global) -> Vec<(&'static str, String)> {
-    let Ok(t) = &client.select_tenant(global).await else { return Vec::new() };
-    let mut warnings = match fetch(client, t).await {
-        Ok(warnings) => warnings,
-        Err(warning) => return vec![("WARNING", warning)],
-    };
-    warnings.sort_by(|a, b| a.code.cmp(&b.code));
-
-    let mut texts = Vec::new();
-    for alike in warnings.chunk_by(|a, b| a.code == b.code) {
-        texts.extend(alike.iter().take(SHOWN_MAX).map(|it| it.detail.clone()));
-        if alike.len() > SHOWN_MAX {
-            texts.push(format!(
-                "and {} more warnings of this kind; the API lists all at GET {BASE}{}",
-                alike.len() - SHOWN_MAX,
-                path_of(&AccessWarningList { t }).unwrap_or_default()
-            ));
-        }
-    }
-    texts.into_iter().map(|text| ("WARNING", text)).collect()
 }
 
 #[cfg(test)]

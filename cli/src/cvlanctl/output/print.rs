@@ -48,9 +48,22 @@ pub fn table(
 
 /// Prints `name   value` pairs, one per line. Empty values are omitted.
 pub fn print_details(fields: &[(&str, String)]) -> Result<(), Failure> {
-    let width = fields.iter().map(|(name, _)| name.len()).max().unwrap_or_default();
-    let known = fields.iter().filter(|(_, value)| !value.is_empty());
-    lines(known.map(|(name, value)| format!("{name:<width$}  {}", sanitize(value))))
+    print_sections(&[fields])
+}
+
+/// Like [`print_details`], with an empty line between the sections. All values start in one column.
+pub fn print_sections(sections: &[&[(&str, String)]]) -> Result<(), Failure> {
+    let width =
+        sections.iter().copied().flatten().map(|(name, _)| name.len()).max().unwrap_or_default();
+    let mut text = Vec::new();
+    for fields in sections {
+        if !text.is_empty() {
+            text.push(String::new());
+        }
+        let known = fields.iter().filter(|(_, value)| !value.is_empty());
+        text.extend(known.map(|(name, value)| format!("{name:<width$}  {}", sanitize(value))));
+    }
+    lines(text)
 }
 
 /// Escapes invisible characters in JSON. The data is unchanged, and a terminal cannot reorder the

@@ -58,6 +58,7 @@ mod ssh_check;
 mod ssh_guard;
 mod sso;
 mod standalone_relay;
+mod status;
 mod step_ca;
 mod sync;
 mod sync_deltas;

@@ -5,20 +5,14 @@ import { ROUTE_CLUSTER, routeHref } from "../../lib/route";
 import { CLUSTER_WATCH_MS, useCluster } from "../system/api";
 import { useConnection } from "../system/connection";
 import { mayReadCluster } from "../user/model";
-import { alertsSentence, alertsUrgent, worstOf } from "./alerts";
-
-interface BannerProps {
-  user: User;
-  /** True on the Machines page. */
-  includeWarnings: boolean;
-}
+import { alertsSentence, alertsUrgent } from "./alerts";
 
 /** A banner on the other pages, because a phone's tab bar has no cluster status. */
-export function ClusterAlertBanner({ user, includeWarnings }: BannerProps) {
+export function ClusterAlertBanner({ user }: { user: User }) {
   const now = useNow();
   const mayRead = mayReadCluster(user);
   const { data: cluster } = useCluster(mayRead);
-  const urgent = cluster ? alertsUrgent(cluster, now, includeWarnings) : [];
+  const urgent = cluster ? alertsUrgent(cluster, now) : [];
   // An election takes about a second, and its alert should clear as quickly.
   useCluster(mayRead && urgent.length > 0, CLUSTER_WATCH_MS);
   // The status is stale while the controller is unreachable. `FailoverBanner` reports that.
@@ -26,7 +20,7 @@ export function ClusterAlertBanner({ user, includeWarnings }: BannerProps) {
   return (
     <section
       aria-label="Cluster alerts"
-      className={`relative flex items-center gap-3 border-b px-4 py-2 ${worstOf(urgent) === "bad" ? "bg-bad-wash text-bad" : "bg-warn-wash text-warn"}`}
+      className="relative flex items-center gap-3 border-b bg-bad-wash px-4 py-2 text-bad"
     >
       <Icon name="alert" />
       <p role="status" className="min-w-0 flex-1 font-medium wrap-anywhere">

@@ -203,10 +203,10 @@ function presence(member: Member, own: string, now: number, about: About): Alert
 const TITLES_MAX = 3;
 
 /** The alerts for the banner on other pages. An unreachable member is listed before the consequences of its loss. */
-export const alertsUrgent = (status: Status, now: number, includeWarnings: boolean): Alert[] =>
+export const alertsUrgent = (status: Status, now: number): Alert[] =>
   alertsOf(status, now)
-    .filter(({ tone }) => tone === "bad" || (includeWarnings && tone === "warn"))
-    .sort((a, b) => TONES.indexOf(a.tone) - TONES.indexOf(b.tone) || Number(!a.memberId) - Number(!b.memberId));
+    .filter(({ tone }) => tone === "bad")
+    .sort((a, b) => Number(!a.memberId) - Number(!b.memberId));
 
 /** m3 is unreachable. The cluster cannot tolerate a voter failure. */
 export function alertsSentence(alerts: readonly Alert[]): string {

@@ -210,24 +210,17 @@ describe("alerts", () => {
     expect(alertsOf({ ...status, warnings }, NOW).map(({ remedy }) => remedy)).toEqual(["logTime", "backup"]);
   });
 
-  it.each<[string, Member[], boolean, string]>([
-    [
-      "a lost voter",
-      [leader(), voter(2), lost(3)],
-      false,
-      "m3 is unreachable. The cluster cannot tolerate a voter failure.",
-    ],
-    ["a lost follower, on the first page", [...three, { ...lost(4), voter: false }], true, "m4 is unreachable."],
-    ["a lost follower, elsewhere", [...three, { ...lost(4), voter: false }], false, ""],
-    ["work in progress", [...three, admitted(4, at(60))], true, ""],
+  it.each<[string, Member[], string]>([
+    ["a lost voter", [leader(), voter(2), lost(3)], "m3 is unreachable. The cluster cannot tolerate a voter failure."],
+    ["a lost follower", [...three, { ...lost(4), voter: false }], ""],
+    ["work in progress", [...three, admitted(4, at(60))], ""],
     [
       "many",
       [leader(), lost(2), lost(3), lost(4), lost(5)],
-      false,
       "m2 is unreachable. m3 is unreachable. m4 is unreachable. 2 more alerts.",
     ],
-  ])("that are urgent: %s", (_, members, includeWarnings, titles) => {
-    const urgent = alertsUrgent({ members, memberId: "1", role: "leader" }, NOW, includeWarnings);
+  ])("that are urgent: %s", (_, members, titles) => {
+    const urgent = alertsUrgent({ members, memberId: "1", role: "leader" }, NOW);
     expect(alertsSentence(urgent)).toBe(titles);
   });
 

@@ -203,14 +203,6 @@ pub async fn explain_failure(
     Cvlan::find_exact(client, t, cvlan).await.err().unwrap_or(failure)
 }
 
-/// The warnings of `status` about nearly full ranges.
-pub async fn status_fields(client: &mut Client, global: &Global) -> Vec<(&'static str, String)> {
-    let Ok(t) = &client.select_tenant(global).await else { return Vec::new() };
-    // Some roles may not list CVLANs.
-    let cvlans = Cvlan::all(client, t.as_str()).await.unwrap_or_default();
-    cvlans.into_iter().filter_map(|it| Some(("WARNING", it.message.range_warning?))).collect()
-}
-
 /// Warns if the range is public address space.
 fn warn_if_public(cidr: &str) {
     let is_public = network_parse(cidr)

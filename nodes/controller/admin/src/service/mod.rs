@@ -12,3 +12,4 @@ pub mod observations;
 pub mod policy;
 pub mod replay;
 pub mod resources;
+pub mod status;

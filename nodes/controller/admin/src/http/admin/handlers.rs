@@ -2,7 +2,8 @@
 
 use crate::http::admin::call::Handler;
 use crate::http::admin::{
-    changes, columns, events, export, login, older_clients, openapi, refusals, support, tree,
+    changes, columns, events, export, login, older_clients, openapi, refusals, status, support,
+    tree,
 };
 use crate::service::call::Call;
 use crate::service::collection::{delete, get};
@@ -29,7 +30,7 @@ static HANDLERS: LazyLock<Vec<Handler>> = LazyLock::new(|| handlers![
     node::own::cvlans, node::own::join, node::own::app_login, node::own::confirm_app_login, node::own::list, node::own::get,
     node::own::add_device, node::own::update, node::own::renew, node::own::verify, node::own::replace_config, node::own::delete,
 
-    tenant::list, tenant::create, tenant::update, get::<op::TenantGet>, erasure::delete_tenant,
+    status::get, tenant::list, tenant::create, tenant::update, get::<op::TenantGet>, erasure::delete_tenant,
     cvlan::list, cvlan::create, cvlan::update, history::change::cvlan::plan, cvlan::get, delete::<v1::Cvlan>,
     gateway::list, gateway::of_vrouter, gateway::get, gateway::set, delete::<v1::Gateway>,
     route::list, route::create, route::update, get::<op::RouteGet>, delete::<v1::Route>,

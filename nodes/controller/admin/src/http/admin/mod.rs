@@ -26,6 +26,7 @@ pub mod replay;
 pub mod reply;
 mod request;
 mod scim;
+mod status;
 pub mod support;
 mod tree;
 pub mod ui;

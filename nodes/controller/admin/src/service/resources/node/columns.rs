@@ -48,6 +48,17 @@ pub fn node_columns(
     columns.finish()
 }
 
+/// Why the node needs attention at present, if it does.
+pub fn attention_of(
+    app: &App,
+    state: &State,
+    tenant: &TenantState,
+    node: &Node,
+    config: Option<&ConfigState>,
+) -> Option<Attention> {
+    LiveState::read(app, state, ReadTime::Present, tenant, node, config).attention
+}
+
 /// A node's presence and reports, and the state that follows from them.
 struct LiveState {
     is_known: bool,

@@ -1,17 +1,23 @@
-//! `cvlanctl status`: shows the current context and the state of the cluster or tenant.
+//! `cvlanctl status`: shows the controller's verdict and what needs attention, then the context and the cluster or tenant.
+
+mod release_0_5;
 
 use crate::Global;
 use crate::api::client::Client;
+use crate::api::parsed::Parsed;
+use crate::api::path::Query;
 use crate::clock::{duration, now_s};
 use crate::commands::cluster::relay;
 use crate::commands::pending_change::status_fields;
-use crate::commands::{access_warning, cvlan};
 use crate::failure::Failure;
-use crate::output::print::{Format, document, lines, print_details};
+use crate::output::print::{Format, document, lines, print_sections};
 use cvlan_core::name::plural;
 use cvlan_core::rules::timestamp_ms;
-use cvlan_operations::{AccountGet, ClusterGet, PolicyGet, TenantGet};
-use cvlan_proto::v1::{BackupStatus, ClusterStatus, PostgresView, User};
+use cvlan_operations::{AccountGet, ClusterGet, StatusGet, TenantGet};
+use cvlan_proto::v1::{BackupStatus, ClusterStatus, PostgresView, StatusReport, User};
+use serde_json::json;
+
+type Fields = Vec<(&'static str, String)>;
 
 /// Shows the cluster to a global user, and the tenant to a tenant's user.
 pub async fn run(global: &Global) -> Result<(), Failure> {
@@ -20,22 +26,65 @@ pub async fn run(global: &Global) -> Result<(), Failure> {
     if !me.tenant_id.is_empty() {
         return tenant(client, global, &me).await;
     }
-    let cluster = client.fetch(ClusterGet).await?;
-    match global.output {
-        Format::Json | Format::Yaml => document(global.output, &cluster.json),
-        Format::Name => lines([cluster.message.checkpoint]),
-        Format::Table | Format::Wide => {
-            let mut fields = context_fields(client, &me);
-            fields.extend(cluster_fields(&cluster));
-            fields.extend(status_fields(client, global).await);
-            fields.extend(cvlan::status_fields(client, global).await);
-            fields.extend(access_warning::status_fields(client, global).await);
-            print_details(&fields)
+    let mut cluster = client.fetch(ClusterGet).await?;
+    if global.output == Format::Name {
+        return lines([cluster.message.checkpoint]);
+    }
+    let mut fields = context_fields(client, &me);
+    let report = fetch_report(client, global, Some(&cluster.message)).await;
+    if matches!(global.output, Format::Json | Format::Yaml) {
+        cluster.insert_json("report", report.json);
+        return document(global.output, &cluster.json);
+    }
+    fields.extend(cluster_fields(&cluster));
+    fields.extend(status_fields(client, global).await);
+    print_sections(&[&report_fields(&report), &fields])
+}
+
+async fn tenant(client: &mut Client, global: &Global, me: &User) -> Result<(), Failure> {
+    let mut tenant = client.fetch(TenantGet { t: &me.tenant_id }).await?;
+    if global.output == Format::Name {
+        return lines([tenant.message.slug]);
+    }
+    let mut fields = context_fields(client, me);
+    let report = fetch_report(client, global, None).await;
+    if matches!(global.output, Format::Json | Format::Yaml) {
+        tenant.insert_json("report", report.json);
+        return document(global.output, &tenant.json);
+    }
+    fields.push(("nodes", tenant.node_count.to_string()));
+    fields.push(("cvlans", tenant.cvlan_count.to_string()));
+    fields.push(("log", format!("event {}", seq(&client.context.checkpoint))));
+    fields.extend(status_fields(client, global).await);
+    print_sections(&[&report_fields(&report), &fields])
+}
+
+/// The context's default tenant does not narrow the report; only `-t` does.
+async fn fetch_report(
+    client: &mut Client,
+    global: &Global,
+    cluster: Option<&ClusterStatus>,
+) -> Parsed<StatusReport> {
+    let tenant = global.tenant.as_deref().filter(|name| cluster.is_some() && !name.is_empty());
+    match client.fetch(StatusGet.query("tenant", tenant)).await {
+        Ok(report) => report,
+        Err(failure) => {
+            let message = release_0_5::report(client, global, cluster, &failure).await;
+            Parsed { json: json!(message), message }
         }
     }
 }
 
-fn cluster_fields(cluster: &ClusterStatus) -> Vec<(&'static str, String)> {
+fn report_fields(report: &StatusReport) -> Fields {
+    let mut fields = vec![("status", report.summary.clone())];
+    for item in &report.items {
+        let label = if item.severity == "unknown" { "UNKNOWN" } else { "WARNING" };
+        fields.extend([(label, item.detail.clone()), ("  next", item.command.clone())]);
+    }
+    fields
+}
+
+fn cluster_fields(cluster: &ClusterStatus) -> Fields {
     let head = seq(&cluster.checkpoint);
     let tenants = plural(cluster.tenants as usize, "tenant");
     let mut fields = vec![
@@ -58,9 +107,6 @@ fn cluster_fields(cluster: &ClusterStatus) -> Vec<(&'static str, String)> {
     let relays = cluster.relays.iter().flat_map(|relays| &relays.items);
     fields.extend(relays.map(|it| ("relay", relay::status_line(it))));
     fields.extend(cluster.backup.as_ref().map(|backup| ("backup", backup_line(backup))));
-    let problem = cluster.backup.iter().map(|backup| &backup.problem).filter(|it| !it.is_empty());
-    let warnings = cluster.warnings.iter().chain(problem).chain(&cluster.backup_warning);
-    fields.extend(warnings.map(|warning| ("WARNING", warning.clone())));
     fields.extend(cluster.postgres.as_ref().map(|view| ("postgres", postgres(view, head))));
     fields
 }
@@ -127,7 +173,7 @@ fn cluster_line(cluster: &ClusterStatus) -> String {
     format!("{voters} of {} {predicate}{permanent}; {leader_text}", plural(members.len(), "member"))
 }
 
-fn context_fields(client: &Client, me: &User) -> Vec<(&'static str, String)> {
+fn context_fields(client: &Client, me: &User) -> Fields {
     let tenant = &client.context.tenant;
     let who = if me.api_key() { "API key" } else { "user" };
     vec![
@@ -142,31 +188,6 @@ fn context_fields(client: &Client, me: &User) -> Vec<(&'static str, String)> {
             },
         ),
     ]
-}
-
-async fn tenant(client: &mut Client, global: &Global, me: &User) -> Result<(), Failure> {
-    let t = &me.tenant_id;
-    let tenant = client.fetch(TenantGet { t }).await?;
-    match global.output {
-        Format::Json | Format::Yaml => document(global.output, &tenant.json),
-        Format::Name => lines([tenant.message.slug]),
-        Format::Table | Format::Wide => {
-            let mut fields = context_fields(client, me);
-            fields.push(("nodes", tenant.node_count.to_string()));
-            fields.push(("cvlans", tenant.cvlan_count.to_string()));
-            fields.push(("log", format!("event {}", seq(&client.context.checkpoint))));
-            // Earlier controllers have no policy.
-            let failing = client.fetch(PolicyGet { t }).await.unwrap_or_default().failing_tests();
-            if failing > 0 {
-                let tests = plural(failing as usize, "failing policy test");
-                fields.push(("WARNING", format!("{tests}; run `cvlanctl policy check`")));
-            }
-            fields.extend(status_fields(client, global).await);
-            fields.extend(cvlan::status_fields(client, global).await);
-            fields.extend(access_warning::status_fields(client, global).await);
-            print_details(&fields)
-        }
-    }
 }
 
 /// Returns the sequence number of a checkpoint (`EPOCH.SEQ`).

@@ -1,0 +1,169 @@
+//! Orders and limits the items of a status report, and derives its verdict.
+
+use cvlan_core::name::plural;
+use cvlan_proto::v1::{StatusItem, StatusReport};
+use std::collections::BTreeMap;
+
+/// Maximum number of the tenants' items with one code.
+const ALIKE_MAX: usize = 10;
+/// Maximum number of names in an item.
+const NAMED_MAX: usize = 3;
+
+/// In the order of a report.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Severity {
+    /// Something has failed.
+    Critical,
+    /// The check could not be made.
+    Unknown,
+    Warning,
+}
+
+impl Severity {
+    const ALL: [Self; 3] = [Self::Critical, Self::Unknown, Self::Warning];
+
+    fn code(self) -> &'static str {
+        match self {
+            Self::Critical => "critical",
+            Self::Unknown => "unknown",
+            Self::Warning => "warning",
+        }
+    }
+}
+
+/// What a report covers.
+#[derive(Clone, Copy)]
+pub(super) enum Coverage<'a> {
+    All,
+    /// The cluster, and one of its tenants.
+    Tenant(&'a str),
+    /// The caller may not read the cluster.
+    Role,
+}
+
+pub(super) fn item(
+    severity: Severity,
+    code: &str,
+    detail: impl Into<String>,
+    command: impl Into<String>,
+) -> StatusItem {
+    StatusItem {
+        code: code.to_owned(),
+        severity: severity.code().to_owned(),
+        tenant: String::new(),
+        detail: detail.into(),
+        command: command.into(),
+    }
+}
+
+/// Assigns an item to a tenant. A caller who sees several tenants needs its name in the sentence and in the command.
+pub(super) fn of_tenant(mut item: StatusItem, tenant: &str, is_named: bool) -> StatusItem {
+    tenant.clone_into(&mut item.tenant);
+    if is_named {
+        item.detail = format!("tenant {tenant}: {}", item.detail);
+        item.command = item.command.replacen("cvlanctl ", &format!("cvlanctl -t {tenant} "), 1);
+    }
+    item
+}
+
+/// `a, b, c and 2 more`.
+pub(super) fn name_some(names: &[impl AsRef<str>]) -> String {
+    let first = Vec::from_iter(names.iter().take(NAMED_MAX).map(AsRef::as_ref)).join(", ");
+    match names.len().saturating_sub(NAMED_MAX) {
+        0 => first,
+        more => format!("{first} and {more} more"),
+    }
+}
+
+pub(super) fn summarize(mut items: Vec<StatusItem>, coverage: Coverage<'_>) -> StatusReport {
+    items.sort_by_key(|item| Severity::ALL.iter().position(|it| it.code() == item.severity));
+    let unknown = items.iter().filter(|it| it.severity == Severity::Unknown.code()).count();
+    let checks = format!("{} could not be made", plural(unknown, "check"));
+    let problems = match items.len() - unknown {
+        0 => None,
+        1 => Some("1 problem needs attention".to_owned()),
+        count => Some(format!("{count} problems need attention")),
+    };
+    let (verdict, summary) = match (problems, unknown, coverage) {
+        (Some(problems), 0, _) => ("attention", problems),
+        (Some(problems), _, _) => ("attention", format!("{problems}, and {checks}")),
+        (None, 1.., _) => ("unknown", format!("unknown: {checks}")),
+        (None, 0, Coverage::All) => ("ok", "all right".to_owned()),
+        (None, 0, Coverage::Tenant(name)) => {
+            ("ok", format!("all right in the cluster and in tenant {name}"))
+        }
+        (None, 0, Coverage::Role) => (
+            "ok",
+            "all right as far as your role can see, which excludes controllers and backups"
+                .to_owned(),
+        ),
+    };
+    StatusReport { verdict: verdict.to_owned(), summary, items: limit(items) }
+}
+
+/// Replaces the tenants' items of each code beyond [`ALIKE_MAX`] with one that counts them.
+fn limit(items: Vec<StatusItem>) -> Vec<StatusItem> {
+    let mut totals = BTreeMap::<String, usize>::new();
+    for item in items.iter().filter(|it| !it.tenant.is_empty()) {
+        *totals.entry(item.code.clone()).or_default() += 1;
+    }
+    let mut counts = BTreeMap::<String, usize>::new();
+    let shown = items.into_iter().filter_map(|item| {
+        let total = totals.get(&item.code).copied().unwrap_or_default();
+        if item.tenant.is_empty() || total <= ALIKE_MAX + 1 {
+            return Some(item);
+        }
+        let count = counts.entry(item.code.clone()).or_default();
+        *count += 1;
+        match count.saturating_sub(ALIKE_MAX) {
+            0 => Some(item),
+            1 => {
+                let more = total - ALIKE_MAX - 1;
+                let detail = format!("{} (and {more} more of this kind)", item.detail);
+                Some(StatusItem { detail, ..item })
+            }
+            _ => None,
+        }
+    });
+    shown.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Severity::{Critical, Unknown, Warning};
+    use super::*;
+
+    #[test]
+    fn only_a_report_without_items_is_all_right() {
+        for (severities, verdict, summary) in [
+            (&[][..], "ok", "all right"),
+            (&[Unknown], "unknown", "unknown: 1 check could not be made"),
+            (&[Warning], "attention", "1 problem needs attention"),
+            (
+                &[Warning, Unknown, Critical],
+                "attention",
+                "2 problems need attention, and 1 check could not be made",
+            ),
+        ] {
+            let items = severities.iter().map(|severity| item(*severity, "a", "", "")).collect();
+            let report = summarize(items, Coverage::All);
+            assert_eq!((&*report.verdict, &*report.summary), (verdict, summary));
+        }
+    }
+
+    #[test]
+    fn many_items_of_one_kind_displace_no_other() {
+        let of_acme =
+            |severity, code| of_tenant(item(severity, code, "x", "cvlanctl y"), "acme", true);
+        let mut items = vec![of_acme(Warning, "many"); 30];
+        items.extend([of_acme(Warning, "other"), of_acme(Critical, "grave")]);
+        let report = summarize(items, Coverage::All);
+
+        assert_eq!(report.summary, "32 problems need attention");
+        let codes = Vec::from_iter(report.items.iter().map(|it| it.code.as_str()));
+        assert_eq!(codes, [&["grave"][..], &["many"; 11], &["other"]].concat());
+        let last = report.items.iter().rfind(|it| it.code == "many").unwrap();
+        assert_eq!(last.detail, "tenant acme: x (and 19 more of this kind)");
+        assert_eq!(last.command, "cvlanctl -t acme y");
+    }
+}
