@@ -66,12 +66,14 @@ impl<'e, 's> SilentEndpoints<'e, 's> {
 
     /// The CVLANs without flow logs in which the rule has a destination. Its sources there may have been ephemeral.
     pub(crate) fn unlogged_cvlans(&self, live: &LiveRule<'s>) -> Vec<CvlanId> {
+        let unlogged = self.evaluator.recording.unlogged.iter().copied();
+        unlogged.filter(|cvlan| self.has_destination(live, *cvlan)).collect()
+    }
+
+    pub(crate) fn has_destination(&self, live: &LiveRule<'s>, cvlan: CvlanId) -> bool {
         let role = Role { is_source: false, is_same_user: false };
-        let has_destination = |cvlan: &CvlanId| {
-            let set = self.sets.get(&(*cvlan, None));
-            set.is_some_and(|set| !self.matched(set, live, role).is_empty())
-        };
-        self.evaluator.recording.unlogged.iter().copied().filter(has_destination).collect()
+        let set = self.sets.get(&(cvlan, None));
+        set.is_some_and(|set| !self.matched(set, live, role).is_empty())
     }
 
     fn matched(

@@ -3,13 +3,19 @@
 use crate::evaluator::{Evaluator, LiveRule, Path, Role};
 use crate::recording::{Exchange, Pair, Recording, Target, name_some};
 use crate::unobserved::{SilentEndpoints, node_names};
+use cvlan_core::id::CvlanId;
 use cvlan_core::name::plural;
 use cvlan_core::policy::analysis::check::PolicySnapshot;
 use cvlan_core::policy::port::Ports;
 use cvlan_core::policy::rule::Effect;
-use cvlan_core::rules::timestamp;
+use cvlan_core::rules::{timestamp, timestamp_ms};
+use cvlan_core::state::TenantState;
 use cvlan_proto::v1;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+
+const DAY_MS: u64 = 24 * 3_600_000;
+/// A shorter record misses weekly traffic, so it cannot show that a rule is unused.
+const RECORD_MIN_DAYS: u64 = 7;
 
 const USED: &str = "used";
 const UNUSED: &str = "unused";
@@ -42,10 +48,50 @@ pub fn usage(
     recording: &Recording,
     now_ms: u64,
 ) -> Vec<v1::RuleUsage> {
+    usage_of(&Evaluator::new(snapshot, recording, now_ms))
+}
+
+/// Like [`usage`], for an administrator who looks for rules to delete. A young record shows no rule as unused.
+pub fn review(
+    snapshot: PolicySnapshot<'_>,
+    recording: &Recording,
+    coverage: &v1::FlowCoverage,
+    now_ms: u64,
+) -> Vec<v1::RuleUsage> {
     let evaluator = Evaluator::new(snapshot, recording, now_ms);
-    let silent = SilentEndpoints::of(&evaluator, &(&recording.unobserved | &recording.incomplete));
-    let rules = evaluator.rules.iter().zip(tally(&evaluator)).map(|(live, tally)| {
-        let (state, detail) = classify(&evaluator, &silent, live, &tally);
+    let tenant = evaluator.tenant;
+    let young = young_cvlans(tenant, coverage);
+    let is_all_young = !young.is_empty() && young.len() >= coverage.cvlans_on.len();
+    let nodes = tenant.nodes.values().filter(|node| young.contains(&node.cvlan));
+    let endpoints = SilentEndpoints::of(&evaluator, &nodes.map(|node| node.id).collect());
+
+    let mut items = usage_of(&evaluator);
+    let unused = evaluator.rules.iter().zip(&mut items).filter(|(_, item)| item.state == UNUSED);
+    for (live, item) in unused {
+        if is_all_young || young.iter().any(|cvlan| endpoints.has_destination(live, *cvlan)) {
+            UNKNOWN.clone_into(&mut item.state);
+            item.detail = format!("flow logs have been on for less than {RECORD_MIN_DAYS} days");
+        } else if live.rule.effect == Effect::Allow {
+            item.needs_review = Some(true);
+        }
+    }
+    items
+}
+
+/// The CVLANs whose flow logs were turned on shortly before the end of the queried time.
+fn young_cvlans(tenant: &TenantState, coverage: &v1::FlowCoverage) -> BTreeSet<CvlanId> {
+    let until_ms = coverage.until.as_ref().map_or(0, timestamp_ms);
+    let young = coverage.starts.iter().filter(|start| {
+        until_ms < start.since.as_ref().map_or(0, timestamp_ms) + RECORD_MIN_DAYS * DAY_MS
+    });
+    young.filter_map(|start| tenant.cvlan_names.get(start.cvlan.as_str()).copied()).collect()
+}
+
+fn usage_of(evaluator: &Evaluator<'_>) -> Vec<v1::RuleUsage> {
+    let recording = evaluator.recording;
+    let silent = SilentEndpoints::of(evaluator, &(&recording.unobserved | &recording.incomplete));
+    let rules = evaluator.rules.iter().zip(tally(evaluator)).map(|(live, tally)| {
+        let (state, detail) = classify(evaluator, &silent, live, &tally);
         v1::RuleUsage {
             rule: live.rule.name.to_string(),
             state: state.to_owned(),
@@ -53,6 +99,7 @@ pub fn usage(
             conversations: tally.conversations,
             connections: tally.connections,
             detail,
+            needs_review: None,
         }
     });
     rules.collect()
@@ -156,6 +203,6 @@ fn classify<'s>(
     }
     match live.rule.effect {
         Effect::Allow => (UNUSED, "no recorded conversation".to_owned()),
-        Effect::Deny => (UNUSED, "no recorded attempt".to_owned()),
+        Effect::Deny => (UNUSED, "no recorded attempt; the rule still protects".to_owned()),
     }
 }

@@ -1,8 +1,9 @@
 //! When a rule is used, unused or unknown.
 
 use super::Company;
-use crate::usage::usage;
+use crate::usage::{review, usage};
 use cvlan_core::rules::timestamp;
+use cvlan_proto::v1;
 
 #[test]
 fn a_rule_is_unused_only_if_its_traffic_would_have_been_recorded() {
@@ -55,4 +56,40 @@ fn totals_losses_and_cvlans_without_flow_logs() {
     assert_eq!(states, ["used", "unknown", "unknown", "unused"]);
     assert_eq!((found[0].connections, found[0].last_used_at), (2, Some(timestamp(1000))));
     assert_eq!(found[1].detail, "flow logs are off in lab");
+}
+
+#[test]
+fn only_an_allow_rule_without_traffic_for_a_week_needs_a_review() {
+    const WEEK_MS: u64 = 7 * 24 * 3_600_000;
+    let mut company = Company::new();
+    company.add_lab();
+    company.set_rules(&[
+        "closed deny tcp/23 from any to node:nas",
+        "db allow postgres from tag:web to node:db-1",
+        "files allow tcp/445 from group:dba to node:nas",
+        "lab allow tcp/22 from tag:web to node:db-lab",
+        "planned allow tcp/22 from tag:web to tag:cache",
+    ]);
+    company.record("web db-1 tcp/5432");
+    let cvlans = Vec::from_iter(company.tenant().cvlan_names.keys().map(ToString::to_string));
+    let lab = ["lab".to_owned()];
+
+    for (started, age_ms, expected) in [
+        (&cvlans[..], WEEK_MS - 1, "unknown used unknown unknown unknown"),
+        (&lab[..], WEEK_MS - 1, "unused used review unknown review"),
+        (&cvlans[..], WEEK_MS, "unused used review review review"),
+        (&[][..], 1, "unused used review review review"),
+    ] {
+        let start =
+            |cvlan: &String| v1::FlowStart { cvlan: cvlan.clone(), since: Some(timestamp(0)) };
+        let coverage = v1::FlowCoverage {
+            until: Some(timestamp(age_ms)),
+            cvlans_on: cvlans.clone(),
+            starts: started.iter().map(start).collect(),
+            ..Default::default()
+        };
+        let found = review(company.snapshot(), &company.recording, &coverage, 0);
+        let states = found.iter().map(|it| if it.needs_review() { "review" } else { &*it.state });
+        assert_eq!(Vec::from_iter(states).join(" "), expected, "{started:?}, {age_ms}");
+    }
 }

@@ -199,12 +199,18 @@ async fn an_offline_reporter_keeps_its_gap_when_it_is_deleted_or_flow_logs_end()
 
     admin.delete("/tenants/acme/nodes/web").await.expect(204);
     assert_eq!(gaps(&admin).await, ["db offline 0", "web unsent 0"]);
+    let coverage: v1::FlowCoverage =
+        serde_json::from_value(list(&admin, "").await["coverage"].take()).unwrap();
+    let started = coverage.starts[0].since.unwrap().seconds;
+    for gap in coverage.gaps.iter().filter(|gap| !gap.node_id.is_empty()) {
+        assert!(gap.since.unwrap().seconds >= started, "before the switch: {gap:?}");
+    }
     switch(&admin, "off").await;
     assert!(gaps(&admin).await.contains(&"db unsent 0".to_owned()));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_time_before_the_switch_is_a_gap_but_only_a_lost_store_makes_usage_unknown() {
+async fn the_time_before_the_switch_is_a_gap_and_a_young_or_lost_record_makes_usage_unknown() {
     let controller = Controller::new().await;
     let admin = controller.admin().await;
     machines(&admin).await;
@@ -212,7 +218,8 @@ async fn the_time_before_the_switch_is_a_gap_but_only_a_lost_store_makes_usage_u
     let controller = controller.restart().await;
     let admin = controller.admin().await;
     let usage = admin.get("/tenants/acme/policy/usage").await.expect(200).json();
-    assert_eq!(rows(&usage["rules"], "/state"), ["unused"]);
+    let young = "unknown flow logs have been on for less than 7 days";
+    assert_eq!(rows(&usage["rules"], "/state /detail"), [young]);
     let coverage = &usage["coverage"];
     assert_eq!(rows(&coverage["starts"], "/cvlan"), ["prod"]);
     assert_eq!(rows(&coverage["gaps"], "/name /cause"), ["prod off"]);
@@ -226,7 +233,8 @@ async fn the_time_before_the_switch_is_a_gap_but_only_a_lost_store_makes_usage_u
     let controller = controller.restart().await;
     let admin = controller.admin().await;
     let usage = admin.get("/tenants/acme/policy/usage").await.expect(200).json();
-    assert_eq!(rows(&usage["rules"], "/state"), ["unknown"]);
+    let lost = "unknown flow logs are missing for a part of this period";
+    assert_eq!(rows(&usage["rules"], "/state /detail"), [lost]);
     assert_eq!(gaps(&admin).await, ["prod store_lost 0"]);
     let logins = admin.get("/log/logins").await.expect(200);
     assert!(logins.text.contains("may have been lost"), "{}", logins.text);

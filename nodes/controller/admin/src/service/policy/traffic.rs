@@ -172,7 +172,7 @@ fn sum_scans(recorded: &Recorded, probes: &BTreeSet<usize>) -> Vec<v1::FlowScan>
 pub async fn usage(Call { cx, .. }: Call<op::PolicyUsageGet>) -> Reply<v1::PolicyUsage> {
     analyze(&cx, |view, recording, coverage| {
         let snapshot = PolicySnapshot { tenant: &view.tenant, policy: &view.policy };
-        let rules = cvlan_traffic::usage::usage(snapshot, recording, view.now_ms);
+        let rules = cvlan_traffic::usage::review(snapshot, recording, &coverage, view.now_ms);
         v1::PolicyUsage { rules, coverage: Some(coverage) }
     })
     .await
