@@ -3,7 +3,9 @@
 use cvlan_core::flows::{HOUR_MS, LOSS_CRASH, LOSS_LIMIT, LOSS_SPOOL_FULL};
 use cvlan_core::id::NodeId;
 use cvlan_core::state::{Cvlan, TenantState};
-use cvlan_observations::{GAP_CLOCK, GAP_SIZE_LIMIT, Gap, SubjectKey, Traffic, Window, timestamp};
+use cvlan_observations::{
+    GAP_CLOCK, GAP_SIZE_LIMIT, Gap, SubjectKey, Timeline, Traffic, Window, timestamp,
+};
 use cvlan_proto::v1;
 use cvlan_runtime::service::observations::ingest::GAP_REFUSED;
 use cvlan_runtime::service::observations::subjects::{
@@ -126,7 +128,7 @@ impl Coverage {
 
     fn add_nodes(&mut self, tenant: &TenantState, traffic: &Traffic, window: Window) {
         let timeline = &traffic.timeline;
-        self.message.gaps.extend(traffic.gaps.iter().map(|gap| gap.to_proto(timeline)));
+        self.message.gaps.extend(traffic.gaps.iter().map(|gap| describe_gap(gap, timeline)));
         let erased = timeline.erased(window).map(|(_, time, _)| time).reduce(Window::hull);
         erased.into_iter().for_each(|time| self.add_gap(GAP_ERASED, "", time));
         for key in timeline.keys() {
@@ -174,6 +176,15 @@ impl Coverage {
             ..Default::default()
         }));
     }
+}
+
+/// A gap's start is an estimate, such as one report interval before a deletion. No flow is missing from before the
+/// reporter began to record.
+fn describe_gap(gap: &Gap, timeline: &Timeline) -> v1::FlowGap {
+    let first = timeline.entries(SubjectKey::Node(gap.reporter)).first();
+    let recorded = Window { since_ms: first.map_or(0, |it| it.since_ms), until_ms: u64::MAX };
+    Gap { time: gap.time.intersection(recorded).unwrap_or(gap.time), ..gap.clone() }
+        .to_proto(timeline)
 }
 
 fn offline_gap(tenant: &TenantState, reporter: NodeId, within: Window) -> Option<Gap> {
