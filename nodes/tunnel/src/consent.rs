@@ -27,6 +27,8 @@ pub struct ClosedNetworks {
     routes: Lock,
     /// The host's addresses that the filter knows. It would evaluate a newer address as a part of the internet.
     filtered: BTreeSet<IpAddr>,
+    /// Only the host's addresses that the filter lacks are closed.
+    opens_networks: bool,
 }
 
 impl ClosedNetworks {
@@ -38,7 +40,12 @@ impl ClosedNetworks {
         filtered: BTreeSet<IpAddr>,
     ) -> Self {
         excluded.iter().for_each(|it| served.add_peer(PublicKey::default(), *it));
-        Self { own, routes: served, filtered }
+        Self { own, routes: served, filtered, opens_networks: false }
+    }
+
+    /// For an exit node that forwards to its own networks.
+    pub fn with_open_networks(self) -> Self {
+        Self { opens_networks: true, ..self }
     }
 
     /// The host's own addresses open once the filter applies the node's access rules to them.
@@ -49,7 +56,7 @@ impl ClosedNetworks {
         if self.own.is_host_address(address) {
             return !self.filtered.contains(&address);
         }
-        self.routes.is_remote(address) || self.own.contains(address)
+        !self.opens_networks && (self.routes.is_remote(address) || self.own.contains(address))
     }
 }
 
@@ -105,6 +112,8 @@ impl Consent {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use cvlan_testkit::namespaces::{Netns, ip};
+    use std::os::fd::AsFd;
 
     #[test]
     fn the_longest_route_decides_whether_an_address_is_closed() {
@@ -117,5 +126,27 @@ mod tests {
         for (address, is_closed) in [("10.0.0.1", false), ("10.1.0.1", true), ("10.1.1.1", false)] {
             assert_eq!(closed.contains(address.parse().unwrap()), is_closed, "{address}");
         }
+    }
+
+    #[test]
+    fn every_exit_node_closes_a_new_address_until_its_filter_knows_it() {
+        let Some(host) = Netns::new("new") else {
+            return cvlan_testkit::skip("no network namespaces can be made here");
+        };
+        let netns = std::fs::File::open(format!("/run/netns/{}", host.0)).unwrap();
+        rustix::thread::move_into_link_name_space(netns.as_fd(), None).unwrap();
+        ip(&format!("-n {} link add lan up type veth peer name cvlan0", host.0));
+        ip(&format!("-n {} link set cvlan0 up", host.0));
+        let [known, new, neighbour] = [1, 2, 3].map(|n| IpAddr::from([198, 51, 100, n]));
+        for address in [known, new] {
+            ip(&format!("-n {} addr add {address}/24 dev lan", host.0));
+        }
+
+        let own = Arc::new(OwnNetworks::new("cvlan0"));
+        own.refresh();
+        let closing = || ClosedNetworks::new(own.clone(), Lock::default(), &[], [known].into());
+        let closed = |table: ClosedNetworks| [known, new, neighbour].map(|it| table.contains(it));
+        assert_eq!(closed(closing()), [false, true, true]);
+        assert_eq!(closed(closing().with_open_networks()), [false, true, false]);
     }
 }

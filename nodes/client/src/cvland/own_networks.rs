@@ -19,7 +19,7 @@ impl<T: Tunnel> Daemon<T> {
     /// `served` are the machine's CVLAN addresses and routes.
     pub(super) fn closed_table(&self, served: &[IpNet]) -> Option<ClosedNetworks> {
         // In userspace mode a machine forwards nothing.
-        if self.exit_opens_own_networks() || self.stack.is_some() {
+        if self.stack.is_some() {
             return None;
         }
         let excluded = self.excluded_prefixes(served);
@@ -34,7 +34,8 @@ impl<T: Tunnel> Daemon<T> {
             let open = served.iter().copied().filter(|it| !is_internet(it));
             let open = local_table(open.chain([EXIT_RESOLVER.ip().into()]));
             let filtered = self.access.host_addresses().clone();
-            ClosedNetworks::new(self.own_networks.clone(), open, &excluded, filtered)
+            let closed = ClosedNetworks::new(self.own_networks.clone(), open, &excluded, filtered);
+            if self.exit_opens_own_networks() { closed.with_open_networks() } else { closed }
         })
     }
 
