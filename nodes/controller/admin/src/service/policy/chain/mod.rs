@@ -8,6 +8,7 @@
 pub(crate) mod end;
 pub(crate) mod link;
 mod lock;
+mod path;
 mod relay;
 pub(crate) mod rules;
 mod shadowed;
@@ -19,6 +20,7 @@ use crate::service::policy::View;
 use crate::service::policy::chain::end::{Addresses, End};
 use crate::service::policy::chain::link::{LinkStatus, broken, ok, unknown};
 use crate::service::policy::chain::lock::LockCheck;
+use crate::service::policy::chain::path::{PathEnd, PathReport};
 use crate::service::policy::chain::rules::Connection;
 use crate::service::policy::query::{NO_TRANSIT, QueryEndpoint, requested_ports};
 use crate::service::resources::device_config::{Finding, check_connection};
@@ -244,30 +246,16 @@ fn check_path(
          machines",
         );
     };
-    let silent = |a: &Node, b: &Node| {
-        let health = app.streams.health(a.id)?;
-        let is_silent = health.unreached.iter().any(|name| **name == *b.name);
-        // The report of a machine that reaches no peer at all proves nothing.
-        (is_silent || health.direct + health.relayed > 0).then_some(is_silent)
-    };
-    let (name, other) = (&from.name, &to.name);
-    match [silent(from, to), silent(to, from)] {
-        [Some(true), _] => broken(
-            format!("{name} gets no response from {other}, although both are online"),
-            format!("run `cvlancli peers` on {name} to see why"),
-        ),
-        [_, Some(true)] => broken(
-            format!("{other} gets no response from {name}, although both are online"),
-            format!("run `cvlancli peers` on {other} to see why"),
-        ),
-        [None, None] if from.is_app() => {
-            unknown(format!("an app reports no paths; run `tailscale ping {other}` on {name}"))
+    let [sender, receiver] = [(from, to), (to, from)].map(|(node, peer)| {
+        let health = app.streams.health(node.id);
+        PathEnd {
+            name: &node.name,
+            is_app: node.is_app(),
+            has_relay: app.relay.url_of(state, node).is_some(),
+            report: health.map(|health| PathReport::of(&health, &peer.name)),
         }
-        [None, None] => {
-            unknown("neither node has reported to this controller whether it reaches the other")
-        }
-        _ => ok("no path problem is reported"),
-    }
+    });
+    path::check(&sender, &receiver)
 }
 
 /// Checks the path if at least one end is a device, such as a phone.
