@@ -265,7 +265,7 @@ impl<'a> Machine<'a> {
         // A child of a killed daemon keeps its socket listening until that child has run `exec`.
         let _ = std::fs::remove_file(dir.path().join("cvland.sock"));
         let mut cvland = self.netns.command(env!("CARGO_BIN_EXE_cvland"));
-        cvland.envs(variables.iter().copied());
+        cvland.env("CVLAN_WORKERS", "4").envs(variables.iter().copied());
         cvland.stderr(File::create(dir.path().join("cvland.log")).unwrap());
         cvland.arg("--socket").arg(dir.path().join("cvland.sock"));
         cvland.arg("--state-dir").arg(dir.path().join("cvland"));

@@ -12,6 +12,7 @@ mod host_guard;
 mod reject_routes;
 mod ssh_ident;
 mod web_page;
+mod workers;
 
 use cvlan_link::local::{Client, Config, Reply, Request, Status, StatusQuery};
 use cvlan_proto::v1;
@@ -101,12 +102,13 @@ struct Daemon {
 }
 
 impl Daemon {
-    fn start(netns: &Netns, dir: &Path) -> Self {
+    fn start_with(netns: &Netns, dir: &Path, workers: u8, ifname: &str, port: u16) -> Self {
         let socket = dir.join("cvland.sock");
         let mut command = netns.command(env!("CARGO_BIN_EXE_cvland"));
         command.arg("--socket").arg(&socket).arg("--state-dir").arg(dir.join("state"));
         command
-            .args(["--ifname", "cvlan0", "--listen-port", "51820"])
+            .args(["--ifname", ifname, "--listen-port", &port.to_string()])
+            .env("CVLAN_WORKERS", workers.to_string())
             .env("CVLAN_LOG", "info,gotatun=warn");
         if dir.join("clocks.so").exists() {
             command.env("LD_PRELOAD", dir.join("clocks.so")).env("CLOCKS", dir.join("clocks"));
@@ -119,11 +121,15 @@ impl Daemon {
         Self { child, socket }
     }
 
-    fn request(&self, request: Request) -> Reply {
+    fn try_request(&self, request: Request) -> Result<Reply, String> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-        runtime.block_on(async {
-            Client::connect(&self.socket).await.unwrap().call(request).await.unwrap()
-        })
+        let reply = runtime
+            .block_on(async { Client::connect(&self.socket).await.unwrap().call(request).await });
+        reply.map_err(|error| error.to_string())
+    }
+
+    fn request(&self, request: Request) -> Reply {
+        self.try_request(request).unwrap()
     }
 
     fn apply_config(&self, config: Config) {
@@ -167,6 +173,7 @@ struct Machine {
     netns: Netns,
     dir: TempDir,
     n: u8,
+    workers: u8,
 }
 
 impl Machine {
@@ -198,7 +205,7 @@ impl Machine {
     }
 
     fn start(&self) -> Daemon {
-        Daemon::start(&self.netns, self.dir.path())
+        Daemon::start_with(&self.netns, self.dir.path(), self.workers, "cvlan0", 51_820)
     }
 }
 
@@ -223,7 +230,7 @@ fn machines() -> Option<(Machine, Machine)> {
         return None;
     }
     let machine = |n: u8, name: &str| {
-        Some(Machine { netns: Netns::new(name)?, dir: tempfile::tempdir().unwrap(), n })
+        Some(Machine { netns: Netns::new(name)?, dir: tempfile::tempdir().unwrap(), n, workers: 1 })
     };
     let (Some(a), Some(b)) = (machine(1, "a"), machine(2, "b")) else {
         skip("no network namespaces can be made here (needs root and iproute2)");
@@ -359,7 +366,10 @@ fn off_link_path_is_found_by_rotation_and_lost_device_is_recreated() {
 
 /// Two machines that reach each other.
 fn connected() -> Option<(Machine, Machine, Daemon, Daemon)> {
-    let (a, b) = machines()?;
+    machines().map(|(a, b)| connect(a, b))
+}
+
+fn connect(a: Machine, b: Machine) -> (Machine, Machine, Daemon, Daemon) {
     let (daemon_a, daemon_b) = (a.start(), b.start());
     let (key_a, key_b) = (daemon_a.public_key(), daemon_b.public_key());
     daemon_a.apply_config(a.config("x.1", vec![b.peer(key_b, &["192.0.2.2:51820"])]));
@@ -367,7 +377,7 @@ fn connected() -> Option<(Machine, Machine, Daemon, Daemon)> {
     for address in ["10.77.0.2", "fd77::2"] {
         a.netns.wait_until_reachable(address);
     }
-    Some((a, b, daemon_a, daemon_b))
+    (a, b, daemon_a, daemon_b)
 }
 
 /// Two machines that reach each other. The clocks of a stand still, and b has no endpoint of a.

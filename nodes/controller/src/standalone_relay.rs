@@ -4,7 +4,7 @@ use anyhow::{Context, Result};
 use clap::{CommandFactory, FromArgMatches, Parser};
 use cvlan_core::net::udp_relay::RelayKey;
 use cvlan_relay::RateLimit;
-use cvlan_relay::udp::{UdpCounters, UdpServer, UdpSettings};
+use cvlan_relay::udp::{RelayWorkers, UdpCounters, UdpServer, UdpSettings};
 use rustix::io::Errno;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -47,11 +47,15 @@ struct StandaloneRelay {
     /// What one machine may send, in Mbit/s; 0 means no limit
     #[arg(long, env = "CVLAN_RELAY_RATE_LIMIT", value_name = "MBITS", default_value_t = 0)]
     rate_limit: u32,
+    /// Number of threads that relay, from 1 to 64. `auto` is one for each usable core, up to 8
+    #[arg(long, env = "CVLAN_RELAY_WORKERS", value_name = "NUMBER", default_value = "auto")]
+    workers: RelayWorkers,
 }
 
 /// Parses its own arguments, because none of the controller's settings applies.
 pub fn main() -> ExitCode {
-    let command = StandaloneRelay::command().mut_args(crate::ignore_empty_env);
+    let command = cvlan_help::shorten(StandaloneRelay::command(), &[]);
+    let command = command.mut_args(crate::ignore_empty_env);
     let matches = command.get_matches_from(std::env::args_os().skip(1));
     let relay = StandaloneRelay::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     let fail = |error: anyhow::Error, code| {
@@ -93,6 +97,7 @@ impl StandaloneRelay {
                 key: key.clone(),
                 limit: RateLimit(self.rate_limit),
                 counters: counters.clone(),
+                workers: self.workers,
                 on_start: || {},
             })
         };

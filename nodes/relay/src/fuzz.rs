@@ -29,7 +29,7 @@ pub fn client_info(bytes: &[u8]) {
 pub fn udp_datagram(bytes: &[u8]) {
     let key = RelayKey([1; 32]);
     let now = Now { instant: Instant::now(), unix_s: 0 };
-    let mut pairs = Pairs::new(key.clone(), CookieKey([2; 32]), RateLimit::NONE, now.instant);
+    let pairs = Pairs::new(key.clone(), CookieKey([2; 32]), RateLimit::NONE, now.instant);
     let [first, second, stranger] =
         [1, 2, 3].map(|port| Route { remote: ([192, 0, 2, 1], port).into(), local: None });
     let mut channel = Channel::new([0; 3]);
@@ -49,10 +49,10 @@ pub fn udp_datagram(bytes: &[u8]) {
     let mut on_channel = bytes.to_vec();
     channel.insert_into(&mut on_channel);
     for datagram in [bytes, &on_channel] {
-        udp::handle(&mut pairs, &counters, stranger, datagram, now, |to, reply| {
+        udp::handle(&pairs, &counters, stranger, datagram, now, |to, reply| {
             assert!(to == stranger && reply.len() <= datagram.len());
         });
-        udp::handle(&mut pairs, &counters, first, datagram, now, |to, sent| {
+        udp::handle(&pairs, &counters, first, datagram, now, |to, sent| {
             assert!(to == first || to == second && sent == datagram);
         });
     }

@@ -16,7 +16,7 @@ use crate::plane::{Output, Plane, RunningPlane, Socket, Start, Verdict};
 use crate::source_address::{HubEndpoints, SourceAddresses};
 use crate::{
     Config, DropReason, MTU, Offloads, Patch, Peer, PeerStats, PrefixTable, PublicKey, TunnelError,
-    Volume,
+    Volume, Workers,
 };
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -24,7 +24,7 @@ use std::sync::{Arc, Weak};
 /// Decides how to forward packets. Each packet's source address has been verified against the
 /// sending peer.
 pub trait Switch: Clone + Send + Sync + 'static {
-    /// Returns the verdict for an IP packet. Called for every packet; must not block.
+    /// Returns the verdict for an IP packet. Several threads call it for every packet, so it must not block.
     fn pass(&self, packet: &[u8]) -> Verdict;
 
     /// Counts further packets of the same flow, which the hub forwards on the verdict of `packet`.
@@ -55,6 +55,7 @@ pub struct Hub<S: Switch> {
     private_key: [u8; 32],
     listen_port: u16,
     switch: S,
+    workers: Workers,
     location: HubEndpoints,
     prefixes: PrefixTable,
     running: Option<Running>,
@@ -67,10 +68,20 @@ struct Running {
 }
 
 impl<S: Switch> Hub<S> {
-    /// Creates a hub, initially down.
+    /// Creates a hub with one worker, initially down.
     pub fn new(private_key: [u8; 32], listen_port: u16, switch: S) -> Self {
         let (location, prefixes) = Default::default();
-        Self { private_key, listen_port, switch, location, prefixes, running: None }
+        let workers = Workers::ONE;
+        Self { private_key, listen_port, switch, workers, location, prefixes, running: None }
+    }
+
+    pub fn with_workers(self, workers: Workers) -> Self {
+        Self { workers, ..self }
+    }
+
+    /// Returns when no packet can pass on an earlier verdict of the switch. The hub's own changes do that themselves.
+    pub fn wait_for_workers(&self) {
+        self.running.iter().for_each(|running| running.plane.plane.wait_for_workers());
     }
 
     /// Sets all prefixes of the CVLAN. A peer may not send from a longer prefix inside its own route.
@@ -176,6 +187,7 @@ impl<S: Switch> Hub<S> {
                 ),
                 transport: None,
                 offloads: Offloads::default(),
+                workers: self.workers,
                 name: format!("gateway{port}"),
             })?;
             plane.plane.use_common_epoch(self.location.is_shared_with_vpp);

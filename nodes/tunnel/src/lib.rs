@@ -76,9 +76,11 @@ mod plane;
 mod prefix_table;
 mod public_address;
 mod reachability;
+mod read_mostly;
 mod source_address;
 mod udp_relays;
 mod wireguard;
+mod workers;
 
 use cvlan_system::routing::{AddressRefused, RouteTarget};
 use cvlan_system::tailscale::Tailnet;
@@ -108,9 +110,11 @@ pub use plane::{
     PacketPort, UserStack, Verdict,
 };
 pub use prefix_table::{PrefixAction, PrefixTable};
+pub use read_mostly::ReadMostly;
 pub use source_address::HubEndpoints;
 pub use udp_relays::{ProbeResult, UdpRelay, UdpRelayStatus};
 pub use wireguard::WireGuard;
+pub use workers::Workers;
 
 /// Default MTU of the TUN device: 1500 minus 80 bytes of IPv6, UDP and WireGuard overhead.
 pub const MTU: u16 = 1420;
@@ -140,6 +144,8 @@ pub struct Device {
     pub mtu: u16,
     /// The enabled kernel offloads.
     pub offloads: Offloads,
+    /// Userspace mode has one worker, whatever this says.
+    pub workers: Workers,
 }
 
 /// GSO and GRO offloads, which pass many packets of a connection at once and are several times

@@ -202,7 +202,7 @@ impl PeerTransport {
     fn wake_plane(&self, mut paths: MutexGuard<'_, PeerPaths>) {
         let is_early = paths.take_reschedule();
         drop(paths);
-        if let Some(plane) = self.plane().filter(|_| is_early) {
+        if is_early && let Some(plane) = self.plane() {
             plane.wake();
         }
     }

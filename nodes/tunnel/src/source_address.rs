@@ -4,13 +4,15 @@
 //! A multihomed machine replies over its preferred network, whichever address was contacted, so
 //! that its peers learn the better endpoint. Kernel WireGuard does the same.
 
+use crate::ReadMostly;
 use crate::clock::clock;
+use crate::filter::FastMap;
 use cvlan_system::routing::{interface_to, source_to};
 use ipnet::IpNet;
-use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 /// Maximum number of tracked senders.
@@ -32,11 +34,11 @@ type SenderKey = (SocketAddr, bool);
 
 /// The local address that each peer last sent to. Clones share the state.
 #[derive(Clone, Default)]
-pub(crate) struct SourceAddresses(Arc<Mutex<SourceTable>>);
+pub(crate) struct SourceAddresses(Arc<ReadMostly<SourceTable>>);
 
 #[derive(Default)]
-pub(crate) struct SourceTable {
-    by_sender: BTreeMap<SenderKey, Ingress>,
+struct SourceTable {
+    by_sender: FastMap<SenderKey, Ingress>,
     /// Supplies the source address for peers that have not contacted this machine.
     hub: HubEndpoints,
     /// This machine's IPv6 addresses that were announced to peers.
@@ -52,8 +54,8 @@ struct Ingress {
     /// The ingress interface.
     interface: u32,
     /// A packet has arrived since the hub's endpoints were last set.
-    is_recent: bool,
-    has_reply: bool,
+    is_recent: AtomicBool,
+    has_reply: AtomicBool,
     /// Whether replies leave through the ingress interface, with the time of the lookup.
     reverse_path: Option<(bool, Instant)>,
 }
@@ -72,13 +74,9 @@ pub struct HubEndpoints {
 }
 
 impl SourceAddresses {
-    pub fn table(&self) -> MutexGuard<'_, SourceTable> {
-        self.0.lock()
-    }
-
     /// Resets the state after this machine's addresses have changed.
     pub fn host_network_changed(&self, addresses: &[IpNet]) {
-        let mut table = self.table();
+        let mut table = self.0.write();
         table.by_sender.clear();
         table.source_cache.clear();
         table.announced = addresses.iter().filter(|own| own.addr().is_ipv6()).copied().collect();
@@ -86,105 +84,118 @@ impl SourceAddresses {
 
     /// Sets the hub's addresses and failover state.
     pub fn set_hub_endpoints(&self, hub: &HubEndpoints) {
-        let mut table = self.table();
+        let mut table = self.0.write();
         if table.hub != *hub {
             table.hub = hub.clone();
         }
         if hub.maybe_superseded {
-            table.by_sender.values_mut().for_each(|ingress| ingress.is_recent = false);
+            table.by_sender.values_mut().for_each(|ingress| *ingress.is_recent.get_mut() = false);
         }
     }
-}
 
-impl SourceTable {
     /// Records a packet from `from` to the local address `to`.
-    pub fn add(&mut self, from: SocketAddr, packet: &[u8], to: IpAddr, interface: u32) {
-        let sender_key = sender_key(packet, from);
-        let cached = self.by_sender.get_mut(&sender_key);
-        let is_known = cached.is_some();
-        if let Some(ingress) =
-            cached.filter(|ingress| (ingress.to, ingress.interface) == (to, interface))
+    pub fn add(&self, from: SocketAddr, packet: &[u8], to: IpAddr, interface: u32) {
+        let sender = sender_key(packet, from);
+        if let Some(ingress) = self.0.read().by_sender.get(&sender)
+            && (ingress.to, ingress.interface) == (to, interface)
         {
-            ingress.is_recent = true;
-            return;
+            return raise(&ingress.is_recent);
         }
-        if !is_known && self.by_sender.len() >= SENDERS_MAX {
+
+        let by_sender = &mut self.0.write().by_sender;
+        if by_sender.len() >= SENDERS_MAX && !by_sender.contains_key(&sender) {
             // Evict unknown senders first: they never got a reply.
-            self.by_sender.retain(|_, ingress| ingress.has_reply);
-            if self.by_sender.len() >= SENDERS_MAX {
-                self.by_sender.clear();
+            by_sender.retain(|_, ingress| *ingress.has_reply.get_mut());
+            if by_sender.len() >= SENDERS_MAX {
+                by_sender.clear();
             }
         }
-        self.by_sender.insert(
-            sender_key,
-            Ingress { to, interface, is_recent: true, has_reply: false, reverse_path: None },
-        );
+        let [is_recent, has_reply] = [true, false].map(AtomicBool::new);
+        by_sender
+            .insert(sender, Ingress { to, interface, is_recent, has_reply, reverse_path: None });
     }
 
     /// The source address for this packet; `None` lets the kernel choose. Only the sockets of
     /// machines have a mark.
-    pub fn source(&mut self, packet: &[u8], to: SocketAddr, mark: Option<u32>) -> Option<IpAddr> {
-        let ip = to.ip();
-        let Some(ingress) = self.by_sender.get_mut(&sender_key(packet, to)) else {
-            let same_family = |own: &&IpAddr| own.is_ipv4() == ip.is_ipv4();
-            let own = self.hub.addresses.iter().find(same_family).copied();
-            return own.or_else(|| self.announced_source(ip, mark?));
+    pub fn source(&self, packet: &[u8], to: SocketAddr, mark: Option<u32>) -> Option<IpAddr> {
+        let sender = sender_key(packet, to);
+        let table = self.0.read();
+        let Some(ingress) = table.by_sender.get(&sender) else {
+            let same_family = |own: &&IpAddr| own.is_ipv4() == to.is_ipv4();
+            let own = table.hub.addresses.iter().find(same_family).copied();
+            drop(table);
+            return own.or_else(|| self.announced_source(to.ip(), mark?));
         };
-        ingress.has_reply = true;
-        let Some(mark) = mark else { return Some(ingress.to) };
-        let now = clock();
-        let cached = ingress
-            .reverse_path
-            .filter(|(_, at)| now.saturating_duration_since(*at) < ROUTE_CACHE_TTL);
-        let is_reverse_path =
-            cached.map_or_else(|| ingress.is_reverse_path(ip, mark), |(is, _)| is);
-        ingress.reverse_path = cached.or(Some((is_reverse_path, now)));
-        if is_reverse_path { Some(ingress.to) } else { self.announced_source(ip, mark) }
+        raise(&ingress.has_reply);
+        let Ingress { to: called, interface, reverse_path, .. } = *ingress;
+        drop(table);
+
+        let Some(mark) = mark else { return Some(called) };
+        let is_reverse_path = unexpired(reverse_path).unwrap_or_else(|| {
+            let found = interface_to(to.ip(), called, mark).is_ok_and(|it| it == Some(interface));
+            if let Some(ingress) = self.0.write().by_sender.get_mut(&sender)
+                && (ingress.to, ingress.interface) == (called, interface)
+            {
+                ingress.reverse_path = Some((found, clock()));
+            }
+            found
+        });
+        if is_reverse_path { Some(called) } else { self.announced_source(to.ip(), mark) }
     }
 
     /// The kernel prefers a temporary IPv6 source address (RFC 8981), but a peer's firewall accepts
     /// only the announced one. Returns the announced address in the same network.
-    fn announced_source(&mut self, to: IpAddr, mark: u32) -> Option<IpAddr> {
-        if self.announced.is_empty() || to.is_ipv4() {
+    fn announced_source(&self, to: IpAddr, mark: u32) -> Option<IpAddr> {
+        let table = self.0.read();
+        if table.announced.is_empty() || to.is_ipv4() {
             return None;
         }
-        let now = clock();
-        let cached =
-            self.source_cache.get(&to).filter(|(_, at)| now.duration_since(*at) < ROUTE_CACHE_TTL);
-        if let Some((source, _)) = cached {
-            return *source;
+        if let Some(source) = unexpired(table.source_cache.get(&to).copied()) {
+            return source;
         }
+        drop(table);
+
+        let mut table = self.0.write();
         let kernel_source = source_to(to, mark).ok().flatten();
         let same_network = |own: &&IpNet| kernel_source.is_some_and(|source| own.contains(&source));
-        let source = self.announced.iter().find(same_network).map(IpNet::addr);
-        if self.source_cache.len() >= SOURCE_CACHE_MAX {
-            self.source_cache.clear();
+        let source = table.announced.iter().find(same_network).map(IpNet::addr);
+        if table.source_cache.len() >= SOURCE_CACHE_MAX {
+            table.source_cache.clear();
         }
-        self.source_cache.insert(to, (source, now));
+        table.source_cache.insert(to, (source, clock()));
         source
     }
 
     /// Returns true for an initiation or keepalive to a peer that may have failed over to another
     /// hub. A peer that still sends packets has not.
     pub fn suppresses(&self, packet: &[u8], to: SocketAddr) -> bool {
+        let table = self.0.read();
         let is_own = packet.first() == Some(&INITIATION) || packet.len() == KEEPALIVE_BYTES;
-        let is_active = |ingress: &Ingress| ingress.is_recent;
-        self.hub.maybe_superseded
+        let is_active = |ingress: &Ingress| ingress.is_recent.load(Relaxed);
+        table.hub.maybe_superseded
             && is_own
-            && !self.by_sender.get(&sender_key(packet, to)).is_some_and(is_active)
+            && !table.by_sender.get(&sender_key(packet, to)).is_some_and(is_active)
     }
 
     /// Forgets a contacted or announced address that turned out to be unusable as a source.
-    pub fn forget_address(&mut self, packet: &[u8], to: SocketAddr) {
-        self.by_sender.remove(&sender_key(packet, to));
-        self.source_cache.remove(&to.ip());
+    pub fn forget_address(&self, packet: &[u8], to: SocketAddr) {
+        let mut table = self.0.write();
+        table.by_sender.remove(&sender_key(packet, to));
+        table.source_cache.remove(&to.ip());
     }
 }
 
-impl Ingress {
-    fn is_reverse_path(&self, to: IpAddr, mark: u32) -> bool {
-        interface_to(to, self.to, mark).is_ok_and(|interface| interface == Some(self.interface))
+/// Writes only on a change, so that workers keep their copies of the cache line.
+fn raise(flag: &AtomicBool) {
+    if !flag.load(Relaxed) {
+        flag.store(true, Relaxed);
     }
+}
+
+/// The result of a route lookup, unless it is too old.
+fn unexpired<T>(cached: Option<(T, Instant)>) -> Option<T> {
+    let (result, at) = cached?;
+    (clock().saturating_duration_since(at) < ROUTE_CACHE_TTL).then_some(result)
 }
 
 fn sender_key(packet: &[u8], at: SocketAddr) -> SenderKey {
@@ -209,7 +220,7 @@ mod tests {
             // A gateway does not roam.
             ("127.0.0.2", LOOPBACK + 1, None, true),
         ] {
-            let mut table = SourceTable::default();
+            let table = SourceAddresses::default();
             table.add(peer, &[1], ip(sources), interface);
             let source = responses.then(|| ip(sources));
             // The third is a path discovery message, and none arrived at that address.
@@ -227,14 +238,14 @@ mod tests {
         let held = |sources: &SourceAddresses| {
             let packets =
                 [vec![INITIATION; 148], vec![2; 92], vec![4; KEEPALIVE_BYTES], vec![4; 48]];
-            packets.map(|packet| sources.table().suppresses(&packet, peer))
+            packets.map(|packet| sources.suppresses(&packet, peer))
         };
-        sources.table().add(peer, &[4], here, 2);
+        sources.add(peer, &[4], here, 2);
         assert_eq!(held(&sources), [false; 4]);
         let hub = HubEndpoints { maybe_superseded: true, ..HubEndpoints::default() };
         sources.set_hub_endpoints(&hub);
         assert_eq!(held(&sources), [true, false, true, false]);
-        sources.table().add(peer, &[4], here, 2);
+        sources.add(peer, &[4], here, 2);
         assert_eq!(held(&sources), [false; 4], "it is still here");
         sources.set_hub_endpoints(&hub);
         assert_eq!(held(&sources), [true, false, true, false]);
@@ -244,7 +255,7 @@ mod tests {
 
     #[test]
     fn unknown_senders_do_not_evict_peers() {
-        let mut table = SourceTable::default();
+        let table = SourceAddresses::default();
         let to = IpAddr::from([192, 0, 2, 1]);
         let peer = SocketAddr::from(([198, 51, 100, 1], 1));
         table.add(peer, &[4], to, 2);
@@ -252,7 +263,7 @@ mod tests {
         for n in 0..2 * SENDERS_MAX as u32 {
             table.add(SocketAddr::from((n.to_be_bytes(), 2)), &[1], to, 2);
         }
-        assert!(table.by_sender.len() <= SENDERS_MAX);
+        assert!(table.0.read().by_sender.len() <= SENDERS_MAX);
         assert_eq!(table.source(&[4], peer, None), Some(to));
     }
 }

@@ -7,14 +7,15 @@ use crate::lost_peers::LostPeers;
 use crate::peer_transport::{PeerTransport, RelayPort};
 use crate::plain_peer::{EndpointSearches, PeerMove, PeerSample};
 use crate::plane::{
-    DnsHook, Output, PacketPort, PeerState, PeerView, Plane, RunningPlane, Socket, Start, UserStack,
+    DnsHook, Output, PacketPort, PeerState, PeerView, Plane, RunningPlane, Socket, Start,
+    TunQueues, UserStack,
 };
 use crate::reachability::Reachability;
 use crate::{
     Config, Conflict, Device, DropReason, Filter, FilterReport, HostNetwork, KEEPALIVE_S, Offloads,
     Patch, Peer, PeerStats, PrefixAction, PrefixTable, PublicKey, Tunnel, TunnelError,
 };
-use crate::{Consent, ExitDns, IdentHook, LockDrop, UdpRelayStatus};
+use crate::{Consent, ExitDns, IdentHook, LockDrop, UdpRelayStatus, Workers};
 use cvlan_system::routing::{
     DeviceRouting, MARK, RouteTarget, Routing, RoutingPlan, release_rules,
 };
@@ -141,7 +142,7 @@ impl WireGuard {
     /// Creates a tunnel in userspace mode: it has no TUN device, needs no privileges, and changes
     /// nothing in the system.
     pub fn with_user_stack(device: Device, stack: Arc<dyn UserStack>) -> Self {
-        Self { stack: Some(stack), ..Self::new(device) }
+        Self { stack: Some(stack), ..Self::new(Device { workers: Workers::ONE, ..device }) }
     }
 
     /// Takes the port through which packets are exchanged with the relay. Only the first call
@@ -156,7 +157,10 @@ impl WireGuard {
             let failed = |source| TunnelError::Tun { ifname: ifname.clone(), source };
             let host = match &self.stack {
                 Some(stack) => HostStack::User(stack.clone()),
-                None => HostStack::Kernel(Tun::open(ifname, self.device.mtu).map_err(failed)?),
+                None => {
+                    let queues = self.device.workers.count();
+                    HostStack::Kernel(Tun::open(ifname, self.device.mtu, queues).map_err(failed)?)
+                }
             };
             self.transport.paths().clear();
             self.transport.called.host_network_changed(&self.host_network.networks);
@@ -169,6 +173,7 @@ impl WireGuard {
                 output: host.output(),
                 transport: Some(self.transport.clone()),
                 offloads: self.device.offloads.and(self.offloads),
+                workers: self.device.workers,
                 name: self.device.ifname.clone(),
             })?;
             plane.plane.set_timestamp_floor(self.timestamp_floor);
@@ -452,7 +457,9 @@ impl HostStack {
 
     fn output(&self) -> Output {
         match self {
-            Self::Kernel(tun) => Output::Device(tun.packets()),
+            Self::Kernel(tun) => {
+                Output::Device(TunQueues::new(tun.packets(), tun.further_queues()))
+            }
             Self::User(stack) => Output::Stack(stack.clone()),
         }
     }

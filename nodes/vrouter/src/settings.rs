@@ -11,6 +11,7 @@ use crate::vpp::VppSettings;
 use anyhow::{Context, Result, anyhow, ensure};
 use cvlan_base::gateway::GATEWAYS_MAX;
 use cvlan_link::settings::check_path;
+use cvlan_tunnel::Workers;
 use serde::Deserialize;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -49,6 +50,10 @@ pub struct RawSettings {
     /// 10000; with --vpp, none]
     #[arg(long, env = "CVLAN_BACKUP_DNS_ENDPOINT", value_name = "HOST:PORT")]
     pub backup_dns_endpoint: Option<String>,
+    /// Number of workers that forward for each gateway, from 1 to 64. `auto` is one for each usable core, up to 8.
+    /// It does not affect VPP [default: auto]
+    #[arg(long, env = "CVLAN_WORKERS", value_name = "NUMBER")]
+    pub workers: Option<String>,
     /// API socket of a VPP 24.10 to use as the data plane, such as /run/vpp/api.sock. Without it,
     /// vrouterd forwards packets itself
     #[arg(long, env = "CVLAN_VPP", value_name = "FILE")]
@@ -85,6 +90,8 @@ pub struct Settings {
     pub dns: Option<SocketAddr>,
     /// Endpoint of the first gateway's backup DNS server; `None` runs no such server.
     pub backup_dns_endpoint: Option<Endpoint>,
+    /// The workers of each gateway on the software data plane.
+    pub workers: Workers,
     /// The VPP data plane; `None` selects the software data plane.
     pub vpp: Option<VppSettings>,
 }
@@ -108,6 +115,9 @@ impl RawSettings {
             None if vpp.is_some() => None,
             None => Some(default_backup_dns_endpoint(&endpoint)),
         };
+        let workers = self.workers.or(file.workers).map_or(Ok(Workers::automatic()), |text| {
+            text.parse().map_err(|fault| anyhow!("--workers {text:?}: {fault}"))
+        })?;
         let state_dir = self.state_dir.or(file.state_dir).unwrap_or_else(|| STATE_DIR.into());
         let socket = self.socket.or(file.socket).unwrap_or_else(|| SOCKET.into());
         let vpp_socket = vpp.as_ref().map(|vpp| &vpp.socket);
@@ -125,6 +135,7 @@ impl RawSettings {
             on_standby: self.on_standby.or(file.on_standby),
             dns,
             backup_dns_endpoint,
+            workers,
             vpp,
         })
     }
@@ -236,10 +247,11 @@ mod tests {
     fn flags_override_the_file_and_unknown_keys_are_reported() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("vrouter.yaml");
-        std::fs::write(&file, "endpoint: a.example:7\nstate-dir: /file\n").unwrap();
+        std::fs::write(&file, "endpoint: a.example:7\nstate-dir: /file\nworkers: 3\n").unwrap();
         let flags = RawSettings { state_dir: Some("/flag".into()), ..RawSettings::default() };
         let settings = flags.clone().settings(Some(&file)).unwrap();
         assert_eq!(settings.endpoint.to_string(), "a.example:7");
+        assert_eq!(settings.workers.count(), 3);
         assert_eq!(
             (settings.state_dir, settings.socket, settings.join_token),
             ("/flag".into(), SOCKET.into(), None)

@@ -7,28 +7,48 @@ use crate::switch::CvlanSwitch;
 use cvlan_link::network_map::SharedMap;
 use cvlan_tunnel::{
     Config, DropReason, Filter, FilterReport, Hub, HubEndpoints, Patch, PeerStats, PrefixTable,
-    PublicKey, TunnelError,
+    PublicKey, TunnelError, Workers,
 };
 use std::collections::BTreeMap;
 use std::sync::Arc;
+
+/// Maximum number of gateways with several workers. More gateways fill the cores by their number, and their threads and
+/// sockets must stay within the process's limits.
+const PARALLEL_GATEWAYS_MAX: usize = 16;
 
 /// Runs unprivileged, without a TUN device.
 #[derive(Clone, Debug, Default)]
 pub struct Software {
     /// Upstream resolvers for names outside the CVLANs.
-    pub resolvers: Resolvers,
+    resolvers: Resolvers,
+    workers: Workers,
+    /// Each gateway with several workers holds a clone.
+    parallel_gateways: Arc<()>,
+}
+
+impl Software {
+    pub fn new(resolvers: Resolvers, workers: Workers) -> Self {
+        Self { resolvers, workers, parallel_gateways: Arc::default() }
+    }
 }
 
 pub struct SoftwareGateway {
     hub: Hub<CvlanSwitch>,
     switch: CvlanSwitch,
+    _parallel: Option<Arc<()>>,
 }
 
 impl SoftwareGateway {
     /// Creates a gateway, initially down.
     pub(crate) fn new(software: &Software, private_key: [u8; 32], listen_port: u16) -> Self {
         let switch = CvlanSwitch::new(software.resolvers.clone());
-        Self { hub: Hub::new(private_key, listen_port, switch.clone()), switch }
+        let is_parallel = Arc::strong_count(&software.parallel_gateways) <= PARALLEL_GATEWAYS_MAX;
+        let workers = if is_parallel { software.workers } else { Workers::ONE };
+        Self {
+            hub: Hub::new(private_key, listen_port, switch.clone()).with_workers(workers),
+            switch,
+            _parallel: is_parallel.then(|| software.parallel_gateways.clone()),
+        }
     }
 }
 
@@ -54,6 +74,7 @@ impl GatewayPlane for SoftwareGateway {
 
     fn set_filter(&mut self, filter: Option<Arc<Filter>>) {
         self.switch.set_filter(filter);
+        self.hub.wait_for_workers();
     }
 
     fn set_prefixes(&mut self, prefixes: PrefixTable) {

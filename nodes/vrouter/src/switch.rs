@@ -15,10 +15,10 @@ use cvlan_link::network_map::SharedMap;
 use cvlan_link::networks::is_internet;
 use cvlan_tunnel::{
     Config, DropCounters, DropReason, Filter, FilterReport, Outlet, Patch, Peer, PrefixTable,
-    PublicKey, Switch, Verdict, Volume, uptime_ms,
+    PublicKey, ReadMostly, Switch, Verdict, Volume, uptime_ms,
 };
 use ipnet::IpNet;
-use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
@@ -31,7 +31,7 @@ const ERROR_WINDOW: Duration = Duration::from_secs(1);
 /// The switch of one CVLAN. Clones share its table.
 #[derive(Clone, Default)]
 pub struct CvlanSwitch {
-    table: Arc<RwLock<Table>>,
+    table: Arc<ReadMostly<Table>>,
     errors: Arc<Mutex<ErrorRateLimiter>>,
     drops: Arc<DropCounters>,
     dns: Dns,
@@ -78,7 +78,7 @@ impl CvlanSwitch {
     pub fn configure(&self, config: &Config) {
         let mut table = Table { own: self.own(&config.addresses), ..Table::default() };
         config.peers.iter().for_each(|peer| table.upsert(peer));
-        let mut current = self.write();
+        let mut current = self.table.write();
         table.filter = current.filter.take();
         table.prefixes = std::mem::take(&mut current.prefixes);
         *current = table;
@@ -87,19 +87,19 @@ impl CvlanSwitch {
     /// Sets all prefixes of the CVLAN. Packets for a prefix without a router never fall back to a
     /// wider route or an exit node.
     pub fn set_prefixes(&self, prefixes: PrefixTable) {
-        self.write().prefixes = prefixes;
+        self.table.write().prefixes = prefixes;
     }
 
     /// Sets the filter for packets between peers, effective from the next packet. `None` allows
     /// everything.
     pub fn set_filter(&self, filter: Option<Arc<Filter>>) {
         self.dns.set_filter(filter.clone());
-        self.write().filter = filter;
+        self.table.write().filter = filter;
     }
 
     /// Returns the filter's statistics.
     pub fn filter_report(&self) -> FilterReport {
-        let filter = self.read().filter.clone();
+        let filter = self.table.read().filter.clone();
         filter.map(|filter| filter.report(uptime_ms())).unwrap_or_default()
     }
 
@@ -111,20 +111,12 @@ impl CvlanSwitch {
     /// Applies a delta.
     pub fn patch(&self, patch: &Patch) {
         let own = patch.addresses.as_ref().map(|addresses| self.own(addresses));
-        let mut table = self.write();
+        let mut table = self.table.write();
         if let Some(own) = own {
             table.own = own;
         }
         patch.removed.iter().for_each(|key| table.remove(key));
         patch.upserts.iter().for_each(|peer| table.upsert(peer));
-    }
-
-    fn read(&self) -> RwLockReadGuard<'_, Table> {
-        self.table.read()
-    }
-
-    fn write(&self) -> RwLockWriteGuard<'_, Table> {
-        self.table.write()
     }
 
     fn errors(&self) -> MutexGuard<'_, ErrorRateLimiter> {
@@ -159,7 +151,7 @@ impl CvlanSwitch {
 impl Switch for CvlanSwitch {
     fn pass(&self, packet: &[u8]) -> Verdict {
         let Some(to) = destination(packet) else { return Verdict::Drop };
-        let table = self.read();
+        let table = self.table.read();
         if !table.may_send(packet, to) {
             return self.reject(&table, packet, Unreachable::Prohibited);
         }
@@ -208,7 +200,7 @@ impl Switch for CvlanSwitch {
     }
 
     fn count(&self, packet: &[u8], further: Volume) {
-        let table = self.read();
+        let table = self.table.read();
         if table.filter.as_ref().is_some_and(|filter| filter.records_flows()) {
             table.allows_series(self.network_map(), packet, further);
         }

@@ -14,7 +14,7 @@ use cvlan_client::userspace::{Dialer, Proxy, Publish, Publisher, Stack};
 use cvlan_link::settings::List;
 use cvlan_link::{address_book, daemon, local, proxy, store};
 use cvlan_system::network_watch::{NETWORK_GONE, container_network_gone};
-use cvlan_tunnel::{Device, MTU, MTU_MAX, MTU_MIN, Offloads, WireGuard};
+use cvlan_tunnel::{Device, MTU, MTU_MAX, MTU_MIN, Offloads, WireGuard, Workers};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -90,6 +90,10 @@ struct Args {
     /// and drivers corrupt offloaded packets; disabling offloads makes the tunnel slower
     #[arg(long, env = "CVLAN_OFFLOADS_OFF", value_name = "NAMES", default_value = "", hide_default_value = true, value_parser = parse_offloads)]
     offloads_off: Offloads,
+    /// Number of workers that encrypt and decrypt, from 1 to 64. `auto` is one for each usable core, up to 8.
+    /// Userspace mode always has one
+    #[arg(long, env = "CVLAN_WORKERS", value_name = "NUMBER", default_value = "auto")]
+    workers: Workers,
     /// How programs resolve names such as db.office.internal. With `auto`, routing rules lead the
     /// DNS queries of this machine and its containers to cvland, which answers for the CVLAN and
     /// forwards the rest. /etc/resolv.conf is never changed. Give cvlan-ctrl the same value
@@ -191,7 +195,7 @@ async fn run(args: &Args) -> Result<ExitCode> {
     let userspace = args.userspace.then(|| Stack::with_published_ports(published()));
     let ifname = if args.userspace { NO_DEVICE } else { &args.ifname };
     let mut cvland = Daemon::new(&args.state_dir, ifname, args.listen_port, |device| {
-        let device = Device { mtu, offloads: args.offloads_off, ..device };
+        let device = Device { mtu, offloads: args.offloads_off, workers: args.workers, ..device };
         let mut tunnel = match &userspace {
             Some((stack, _)) => WireGuard::with_user_stack(device, stack.clone()),
             None => WireGuard::new(device),

@@ -213,6 +213,7 @@ impl<T: Tunnel> Daemon<T> {
             listen_port,
             mtu: tunnel::MTU,
             offloads: tunnel::Offloads::default(),
+            workers: tunnel::Workers::ONE,
         };
         let mut tunnel = tunnel(device);
         tunnel.prefixes_set(prefix_table(&routes));

@@ -183,6 +183,7 @@ fn start_peer(key: usize, daemon: [u8; 32]) -> (Arc<MockPeer>, WireGuard) {
         listen_port: endpoint(key).port(),
         mtu: MTU,
         offloads: Offloads::default(),
+        workers: cvlan_tunnel::Workers::ONE,
     };
     let networks = ["0.0.0.0/0", "::/0"].map(|it| it.parse().unwrap()).into();
     let daemon = Peer { public_key: daemon, addresses: vec![], networks, endpoints: vec![] };

@@ -14,6 +14,7 @@ use cvlan_core::name::{name_check, path_mistake};
 use cvlan_projections::PostgresUrl;
 use cvlan_raft::LogStore;
 use cvlan_relay::RateLimit;
+use cvlan_relay::udp::RelayWorkers;
 use cvlan_runtime::base::clock::now_ms;
 use cvlan_runtime::cluster::force::Force;
 use cvlan_runtime::http::install;
@@ -206,6 +207,9 @@ settings! {
     /// What one machine or app may send through this controller's relay, in Mbit/s; 0 means no
     /// limit [default: 100]
     relay_rate_limit: u32, "CVLAN_RELAY_RATE_LIMIT", "MBITS" [value_parser = trimmed::<u32>];
+    /// Number of threads of the UDP relay, from 1 to 64. `auto` is one for each usable core, up to 8
+    /// [default: auto]
+    relay_workers: String, "CVLAN_RELAY_WORKERS", "NUMBER";
     /// Name of this controller's location, such as sgp. Apps use a relay of the nearest location;
     /// the controllers without a name count as one location
     location: String, "CVLAN_LOCATION", "NAME";
@@ -343,6 +347,7 @@ pub struct Options {
     /// Whether to relay packets between machines that have no direct path.
     pub relay: bool,
     pub relay_rate_limit: RateLimit,
+    pub relay_workers: RelayWorkers,
     /// The DERP region of this controller; empty for the default one.
     pub location: String,
     /// Whether to rate-limit unauthenticated requests. Only tests and benchmarks disable this.
@@ -381,6 +386,7 @@ impl Settings {
             ephemeral_timeout: NonZeroU64::new(ephemeral::TIMEOUT.as_secs()),
             relay: Some(Switch::On),
             relay_rate_limit: Some(RateLimit::CONTROLLER_DEFAULT.0),
+            relay_workers: Some("auto".to_owned()),
             ..Self::default()
         }
     }
@@ -549,6 +555,8 @@ impl Settings {
             hsts_max_age: seconds(set.hsts_max_age),
             relay: set.relay != Some(Switch::Off),
             relay_rate_limit: set.relay_rate_limit.map_or(RateLimit::CONTROLLER_DEFAULT, RateLimit),
+            relay_workers: (set.relay_workers.as_deref().unwrap_or("auto").parse())
+                .map_err(ConfigError::RelayWorkers)?,
             location: set.location.unwrap_or_default(),
             rate_limits: true,
         })

@@ -26,6 +26,8 @@ pub enum ConfigError {
     /// A URL that is not `https://HOST:PORT`.
     #[error("{flag} {url:?} is not a valid URL of the form https://HOST:PORT")]
     Url { flag: &'static str, url: String },
+    #[error("--relay-workers: {0}")]
+    RelayWorkers(String),
     /// An invalid member address.
     #[error("{flag}: {detail}")]
     Address { flag: &'static str, detail: String },

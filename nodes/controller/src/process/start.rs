@@ -512,7 +512,12 @@ fn serve_all(
         spawn(serve(metrics, cvlan_admin::http::metrics::router(app.clone()), draining())),
     ];
     if let Some(relay) = relay {
-        serving.extend(udp_relay::start(app, agent_at, options.relay_rate_limit));
+        serving.extend(udp_relay::start(
+            app,
+            agent_at,
+            options.relay_rate_limit,
+            options.relay_workers,
+        ));
         serving.push(agent_runtime::spawn(relay::run_maintenance(app.clone(), relay)));
     }
     Ok(serving)

@@ -2,20 +2,26 @@
 
 use cvlan_core::net::udp_relay::RelayKey;
 use cvlan_relay::RateLimit;
-use cvlan_relay::udp::{UdpServer, UdpSettings};
+use cvlan_relay::udp::{RelayWorkers, UdpServer, UdpSettings};
 use cvlan_runtime::base::{agent_runtime, random};
 use cvlan_runtime::service::App;
 use std::net::SocketAddr;
 use tokio::task::JoinHandle;
 
 /// Returns the task that stops it with the controller. If the port is in use, machines keep to the TCP relay.
-pub(super) fn start(app: &App, listen: SocketAddr, limit: RateLimit) -> Option<JoinHandle<()>> {
+pub(super) fn start(
+    app: &App,
+    listen: SocketAddr,
+    limit: RateLimit,
+    workers: RelayWorkers,
+) -> Option<JoinHandle<()>> {
     let key = RelayKey(random::bytes());
     let started = UdpServer::start(UdpSettings {
         listen,
         key: key.clone(),
         limit,
         counters: app.metrics.udp_relay.clone(),
+        workers,
         on_start: agent_runtime::lower_priority,
     });
     let server = match started {

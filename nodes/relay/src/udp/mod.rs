@@ -6,7 +6,8 @@
 //!          ├─ Bind ──────► Pairs::receive ─► Challenge, Bound or Refused
 //!          └─ STUN request ────────────────► the sender's public address
 //! ```
-//! It has a thread of its own, so a flood at its port delays no task of the controller.
+//! It has threads of its own, so a flood at its port delays no task of the controller. Each of these workers has a
+//! socket. The kernel selects it by the sender's address, so one machine's datagrams stay in order.
 //! `cvlan_base::net::udp_relay` has the protocol.
 
 mod pairs;
@@ -24,11 +25,15 @@ use socket::{Inbox, Outbox, Socket};
 use std::io;
 use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
+use std::str::FromStr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
-use std::thread::{Builder, JoinHandle};
+use std::thread::{Builder, JoinHandle, available_parallelism};
 use std::time::{Duration, Instant, SystemTime};
 
+/// Maximum number of workers, with a setting and without.
+const WORKERS_MAX: usize = 64;
+const AUTOMATIC_WORKERS_MAX: usize = 8;
 /// How often expired bindings are freed.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -43,23 +48,60 @@ pub struct UdpCounters {
     pub failed: AtomicU64,
 }
 
+impl UdpCounters {
+    /// A worker counts by itself, because a shared counter would cost a cache miss for each datagram.
+    fn take_from(&self, worker: &mut Self) {
+        let Self { pairs: _, bytes, throttled, failed } = std::mem::take(worker);
+        for (total, count) in
+            [(&self.bytes, bytes), (&self.throttled, throttled), (&self.failed, failed)]
+        {
+            if let count @ 1.. = count.into_inner() {
+                total.fetch_add(count, Relaxed);
+            }
+        }
+    }
+}
+
+/// The number of a relay's threads. The default is one for each core that the process may use.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RelayWorkers(usize);
+
+impl Default for RelayWorkers {
+    fn default() -> Self {
+        Self(available_parallelism().map_or(1, usize::from).min(AUTOMATIC_WORKERS_MAX))
+    }
+}
+
+impl FromStr for RelayWorkers {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        match text.trim().parse() {
+            Ok(count @ 1..=WORKERS_MAX) => Ok(Self(count)),
+            _ if text.trim() == "auto" => Ok(Self::default()),
+            _ => Err(format!("expected `auto`, or a number from 1 to {WORKERS_MAX}")),
+        }
+    }
+}
+
 pub struct UdpSettings {
     pub listen: SocketAddr,
     pub key: RelayKey,
     pub limit: RateLimit,
     pub counters: Arc<UdpCounters>,
-    /// Runs first on the relay's thread, for example to lower its priority.
+    pub workers: RelayWorkers,
+    /// Runs first on each thread of the relay, for example to lower its priority.
     pub on_start: fn(),
 }
 
-/// A running relay. Dropping it stops its thread, and frees the port.
+/// A running relay. Dropping it stops its threads, and frees the port.
 pub struct UdpServer {
     address: SocketAddr,
     stop: Arc<Stop>,
-    thread: Option<JoinHandle<()>>,
+    threads: Vec<JoinHandle<()>>,
 }
 
-/// A flood keeps the socket readable, so the thread also checks the flag between batches.
+/// A flood keeps the socket readable, so a thread also checks the flag between batches.
 struct Stop {
     is_set: AtomicBool,
     event: OwnedFd,
@@ -67,21 +109,29 @@ struct Stop {
 
 impl UdpServer {
     pub fn start(settings: UdpSettings) -> io::Result<Self> {
-        let UdpSettings { listen, key, limit, counters, on_start } = settings;
+        let UdpSettings { listen, key, limit, counters, workers, on_start } = settings;
         let socket = Socket::bind(listen)?;
         let address = socket.address()?;
         let mut cookie_key = CookieKey([0; 32]);
         getrandom::fill(&mut cookie_key.0).map_err(|error| io::Error::other(error.to_string()))?;
-        let pairs = Pairs::new(key, cookie_key, limit, Instant::now());
+        let pairs = Arc::new(Pairs::new(key, cookie_key, limit, Instant::now()));
+        let warn = |error: &io::Error| {
+            tracing::warn!("the UDP relay has fewer than {} workers: {error}", workers.0);
+        };
+        let further = (1..workers.0).map_while(|_| socket.open_sibling().inspect_err(warn).ok());
+        let further: Vec<Socket> = further.collect();
 
         let event = eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?;
         let stop = Arc::new(Stop { is_set: AtomicBool::new(false), event });
-        let signal = stop.clone();
-        let thread = Builder::new().name("udp-relay".to_owned()).spawn(move || {
-            on_start();
-            serve(&socket, pairs, &counters, &signal);
-        })?;
-        Ok(Self { address, stop, thread: Some(thread) })
+        let mut server = Self { address, stop, threads: Vec::new() };
+        for socket in [socket].into_iter().chain(further) {
+            let (pairs, counters, stop) = (pairs.clone(), counters.clone(), server.stop.clone());
+            server.threads.push(Builder::new().name("udp-relay".to_owned()).spawn(move || {
+                on_start();
+                serve(&socket, &pairs, &counters, &stop);
+            })?);
+        }
+        Ok(server)
     }
 
     pub fn address(&self) -> SocketAddr {
@@ -94,14 +144,14 @@ impl Drop for UdpServer {
         self.stop.is_set.store(true, Relaxed);
         // This fails only after 2^64 calls.
         let _ = rustix::io::write(&self.stop.event, &1_u64.to_ne_bytes());
-        let _ = self.thread.take().map(JoinHandle::join);
+        self.threads.drain(..).for_each(|thread| _ = thread.join());
     }
 }
 
-fn serve(socket: &Socket, mut pairs: Pairs, counters: &UdpCounters, stop: &Stop) {
+fn serve(socket: &Socket, pairs: &Pairs, counters: &UdpCounters, stop: &Stop) {
     let mut inbox = Inbox::new();
     let mut outbox = Outbox::new(socket);
-    let mut next_sweep = Instant::now() + SWEEP_INTERVAL;
+    let mut own_counters = UdpCounters::default();
     while !stop.is_set.load(Relaxed) {
         if !socket.receive(&mut inbox) {
             wait(socket, stop, (!pairs.is_empty()).then_some(SWEEP_INTERVAL));
@@ -110,13 +160,13 @@ fn serve(socket: &Socket, mut pairs: Pairs, counters: &UdpCounters, stop: &Stop)
         let now =
             Now { instant: Instant::now(), unix_s: since_epoch.unwrap_or_default().as_secs() };
         for (from, datagram) in inbox.datagrams() {
-            handle(&mut pairs, counters, from, datagram, now, |to, bytes| outbox.push(to, bytes));
+            handle(pairs, &own_counters, from, datagram, now, |to, bytes| outbox.push(to, bytes));
         }
         outbox.flush();
-        counters.failed.fetch_add(std::mem::take(&mut outbox.failed), Relaxed);
+        *own_counters.failed.get_mut() = std::mem::take(&mut outbox.failed);
+        counters.take_from(&mut own_counters);
 
-        if next_sweep <= now.instant {
-            next_sweep = now.instant + SWEEP_INTERVAL;
+        if pairs.take_sweep(now.instant, SWEEP_INTERVAL) {
             pairs.remove_expired(now.instant);
             counters.pairs.store(pairs.count_complete() as u64, Relaxed);
         }
@@ -132,7 +182,7 @@ fn wait(socket: &Socket, stop: &Stop, timeout: Option<Duration>) {
 
 /// Handles one datagram from anywhere on the internet. It does no I/O, so simulations run it too.
 pub fn handle(
-    pairs: &mut Pairs,
+    pairs: &Pairs,
     counters: &UdpCounters,
     from: Route,
     datagram: &[u8],

@@ -6,13 +6,17 @@
 //! - Nothing is stored for a sender until it has proved its address.
 
 use crate::rate_limit::{Pacer, RateLimit};
+use crossbeam_utils::sync::{ShardedLock, ShardedLockReadGuard, ShardedLockWriteGuard};
 use cvlan_base::net::udp_relay::{
     BINDING_LIFETIME_S, Channel, Control, ControlBody, CookieKey, Credentials, Holder, Refusal,
     RelayKey, Token, is_path_message,
 };
+use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
 use std::net::{IpAddr, SocketAddr};
+use std::sync::PoisonError;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 /// Maximum number of pairs. Machines beyond it stay on TCP.
@@ -62,14 +66,22 @@ struct Pair {
 
 struct Usage {
     pairs: usize,
-    pacer: Pacer,
+    pacer: Mutex<Pacer>,
 }
 
+/// All workers share it. Only a sender that has proved its address takes the write lock.
 pub struct Pairs {
     key: RelayKey,
     cookie_key: CookieKey,
     limit: RateLimit,
     started: Instant,
+    table: ShardedLock<Table>,
+    /// The number of the last sweep interval since the start.
+    sweep: AtomicU64,
+}
+
+#[derive(Default)]
+struct Table {
     by_channel: HashMap<Channel, Pair>,
     channels: HashMap<Token, Channel>,
     holders: HashMap<Holder, Usage>,
@@ -84,30 +96,38 @@ impl Pairs {
             cookie_key,
             limit,
             started,
-            by_channel: HashMap::new(),
-            channels: HashMap::new(),
-            holders: HashMap::new(),
-            channel_hasher: RandomState::new(),
+            table: ShardedLock::default(),
+            sweep: AtomicU64::new(0),
         }
     }
 
+    fn read(&self) -> ShardedLockReadGuard<'_, Table> {
+        self.table.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn write(&self) -> ShardedLockWriteGuard<'_, Table> {
+        self.table.write().unwrap_or_else(PoisonError::into_inner)
+    }
+
     pub fn is_empty(&self) -> bool {
-        self.by_channel.is_empty()
+        self.read().by_channel.is_empty()
     }
 
     /// The number of pairs that have both ends.
     pub fn count_complete(&self) -> usize {
-        self.by_channel.values().filter(|pair| pair.ends.iter().all(Option::is_some)).count()
+        self.read().by_channel.values().filter(|pair| pair.ends.iter().all(Option::is_some)).count()
     }
 
     pub(crate) fn forward(
-        &mut self,
+        &self,
         channel: Channel,
         from: SocketAddr,
         datagram: &[u8],
         now: Instant,
     ) -> Verdict {
-        let Some(Pair { token, ends: [Some(first), Some(second)] }) = self.by_channel.get(&channel)
+        let table = self.read();
+        let Some(Pair { token, ends: [Some(first), Some(second)] }) =
+            table.by_channel.get(&channel)
         else {
             return Verdict::Drop;
         };
@@ -118,8 +138,9 @@ impl Pairs {
         }
 
         if self.limit != RateLimit::NONE
-            && let Some(Usage { pacer, .. }) = self.holders.get_mut(&sender.holder)
+            && let Some(Usage { pacer, .. }) = table.holders.get(&sender.holder)
         {
+            let mut pacer = pacer.lock();
             let allowance =
                 if is_path_message(datagram) { PATH_MESSAGE_BURST } else { Duration::ZERO };
             if pacer.delay(now).is_some_and(|delay| delay >= allowance) {
@@ -133,7 +154,7 @@ impl Pairs {
     }
 
     /// Handles a control message. Returns the reply, and a notice for the other end if the pair has become complete.
-    pub fn receive(&mut self, request: Control, from: Route, now: Now) -> Vec<(Route, Control)> {
+    pub fn receive(&self, request: Control, from: Route, now: Now) -> Vec<(Route, Control)> {
         let ControlBody::Bind(credentials) = request.body else { return Vec::new() };
         let reply = |body| (from, Control { body, ..request });
         if let Some(body) = self.check(&request.token, &credentials, from.remote, now) {
@@ -147,7 +168,7 @@ impl Pairs {
             expires: now.instant + Duration::from_secs(BINDING_LIFETIME_S),
         };
         let Some(Binding { channel, other, is_refresh }) =
-            self.bind(request.token, end, now.instant)
+            self.write().bind(request.token, end, self.limit, now.instant)
         else {
             return vec![reply(ControlBody::Refused(Refusal::Full))];
         };
@@ -173,7 +194,7 @@ impl Pairs {
             return Some(ControlBody::Refused(Refusal::Expired));
         }
         // A probe has no cookie, and must not report a full relay as usable.
-        if self.by_channel.len() >= PAIRS_MAX && !self.channels.contains_key(token) {
+        if self.read().is_full_for(token) {
             return Some(ControlBody::Refused(Refusal::Full));
         }
 
@@ -184,12 +205,29 @@ impl Pairs {
         (!is_proved).then(|| ControlBody::Challenge(self.cookie_key.issue(from, period)))
     }
 
+    /// Returns true for the first worker that asks in each interval.
+    pub(super) fn take_sweep(&self, now: Instant, interval: Duration) -> bool {
+        let due = now.saturating_duration_since(self.started).div_duration_f64(interval) as u64;
+        self.sweep.load(Relaxed) < due && self.sweep.fetch_max(due, Relaxed) < due
+    }
+
+    /// Frees the ends that were not refreshed.
+    pub fn remove_expired(&self, now: Instant) {
+        self.write().remove_expired(now);
+    }
+}
+
+impl Table {
+    fn is_full_for(&self, token: &Token) -> bool {
+        self.by_channel.len() >= PAIRS_MAX && !self.channels.contains_key(token)
+    }
+
     /// Returns `None` if the holder has too many pairs, or if two other holders have this token.
-    fn bind(&mut self, token: Token, end: End, now: Instant) -> Option<Binding> {
+    fn bind(&mut self, token: Token, end: End, limit: RateLimit, now: Instant) -> Option<Binding> {
         let is_full = self.holders.get(&end.holder).is_some_and(|it| it.pairs >= HOLDER_PAIRS_MAX);
         let channel = match self.channels.get(&token) {
             Some(channel) => *channel,
-            None if is_full => return None,
+            None if is_full || self.is_full_for(&token) => return None,
             None => self.add_pair(token)?,
         };
 
@@ -201,7 +239,7 @@ impl Pairs {
             if own.is_some() || is_full {
                 return None;
             }
-            let unused = || Usage { pairs: 0, pacer: Pacer::new(self.limit, now) };
+            let unused = || Usage { pairs: 0, pacer: Pacer::new(limit, now).into() };
             self.holders.entry(end.holder).or_insert_with(unused).pairs += 1;
         }
 
@@ -222,8 +260,7 @@ impl Pairs {
         Some(channel)
     }
 
-    /// Frees the ends that were not refreshed.
-    pub fn remove_expired(&mut self, now: Instant) {
+    fn remove_expired(&mut self, now: Instant) {
         self.by_channel.retain(|_, pair| {
             let expired = pair.ends.iter_mut().filter_map(|it| it.take_if(|it| it.expires <= now));
             for end in expired {

@@ -4,9 +4,10 @@ use super::pairs::Route;
 use quinn_udp::{BATCH_SIZE, RecvMeta, Transmit, UdpSockRef, UdpSocketState};
 use rustix::net::sockopt::{
     Ipv4PathMtuDiscovery, Ipv6PathMtuDiscovery, set_ip_mtu_discover, set_ipv6_mtu_discover,
-    set_socket_recv_buffer_size, set_socket_recv_buffer_size_force, set_socket_send_buffer_size,
-    set_socket_send_buffer_size_force,
+    set_socket_recv_buffer_size, set_socket_recv_buffer_size_force, set_socket_reuseport,
+    set_socket_send_buffer_size, set_socket_send_buffer_size_force,
 };
+use rustix::net::{AddressFamily, SocketFlags, SocketType, bind, socket_with};
 use std::io::{self, ErrorKind, IoSliceMut};
 use std::net::{SocketAddr, UdpSocket};
 use std::os::fd::{AsFd, BorrowedFd};
@@ -50,7 +51,22 @@ struct Batch {
 
 impl Socket {
     pub fn bind(at: SocketAddr) -> io::Result<Self> {
-        let socket = UdpSocket::bind(at)?;
+        Self::configure(UdpSocket::bind(at)?)
+    }
+
+    /// Opens another socket on this port. The first socket was bound alone, so a second relay cannot get the port.
+    pub fn open_sibling(&self) -> io::Result<Self> {
+        let at = self.address()?;
+        let family = if at.is_ipv6() { AddressFamily::INET6 } else { AddressFamily::INET };
+        let sibling = socket_with(family, SocketType::DGRAM, SocketFlags::CLOEXEC, None)?;
+        set_socket_reuseport(&self.socket, true)?;
+        set_socket_reuseport(&sibling, true)?;
+        bind(&sibling, &at)?;
+        Self::configure(sibling.into())
+    }
+
+    fn configure(socket: UdpSocket) -> io::Result<Self> {
+        let at = socket.local_addr()?;
         let state = UdpSocketState::new(UdpSockRef::from(&socket))?;
         // Allow fragmentation, as on a direct path. Only a dual-stack or IPv4 socket has the first option.
         let _ = set_ip_mtu_discover(&socket, Ipv4PathMtuDiscovery::DONT);

@@ -46,7 +46,7 @@ impl Model {
     fn send(&mut self, port: u16, datagram: &[u8]) -> Vec<(u16, Vec<u8>)> {
         let from = Route { remote: ([192, 0, 2, 1], port).into(), local: None };
         let mut sent = Vec::new();
-        handle(&mut self.pairs, &UdpCounters::default(), from, datagram, self.now, |to, bytes| {
+        handle(&self.pairs, &UdpCounters::default(), from, datagram, self.now, |to, bytes| {
             sent.push((to.remote.port(), bytes.to_vec()));
         });
         sent
@@ -195,6 +195,7 @@ fn start(listen: &str) -> UdpServer {
         key: KEY,
         limit: RateLimit::NONE,
         counters: Arc::default(),
+        workers: RelayWorkers(8),
         on_start: || {},
     })
     .unwrap()
@@ -259,6 +260,7 @@ fn datagrams_keep_their_order_and_size_across_address_families() {
     }
 
     let address = server.address();
+    assert_eq!(Socket::bind(address).err().map(|it| it.kind()), Some(io::ErrorKind::AddrInUse));
     drop(server);
     UdpSocket::bind(address).expect("the port is free");
 }

@@ -5,6 +5,9 @@
 //!
 //! A slot also sums its hits, which flow logs read. The thread is part of the key, so each sum has one writer and needs no
 //! atomic addition.
+//!
+//! Each thread has its own lane of slots, so workers share no cache line. A lane starts small, and grows when its flows
+//! displace each other.
 
 use crate::bounds::InBounds;
 use crate::packet::{Volume, flow};
@@ -12,10 +15,14 @@ use foldhash::fast::RandomState;
 use std::hash::{BuildHasher, Hasher};
 use std::sync::OnceLock;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
-use std::sync::atomic::{AtomicU32, AtomicU64, fence};
+use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize, fence};
 
-/// Number of slots: 128 KiB, allocated for the first flow.
-const SLOTS: usize = 2_048;
+/// Threads share a lane only if there are more than this.
+const LANES: usize = 32;
+/// The sizes of a lane, in slots of 64 bytes. Each is allocated for its first flow.
+const TIER_SLOTS: [usize; 3] = [128, 1_024, 8_192];
+/// The distance between two tiers in the numbering of all slots.
+const TIER_STRIDE: usize = 16_384;
 /// Consecutive slots that may hold one flow. With a single slot, two busy flows could keep replacing each other.
 const WAYS: usize = 4;
 /// A thread takes the slot of another only at this age, because the owner could still be adding to its sum.
@@ -36,8 +43,15 @@ thread_local! {
 /// The verdict cache of one filter.
 #[derive(Default)]
 pub(super) struct VerdictCache {
-    slots: OnceLock<Box<[Slot]>>,
+    lanes: [Lane; LANES],
     hasher: RandomState,
+}
+
+#[derive(Default)]
+struct Lane {
+    /// Smaller tiers stay, because flow logs still read their sums.
+    tiers: [OnceLock<Box<[Slot]>>; TIER_SLOTS.len()],
+    current_tier: AtomicUsize,
 }
 
 /// One direction of a flow, in one second.
@@ -84,50 +98,71 @@ impl CacheKey {
         let header = header | u64::from(direction) << DIRECTION_SHIFT | THREAD.with(|bits| *bits);
         Some(Self { second: (now_ms / 1_000 + 1) as u32, header, peer, addresses })
     }
+
+    #[inline(always)]
+    fn lane(&self) -> usize {
+        (self.header >> THREAD_SHIFT) as usize % LANES
+    }
 }
 
 impl VerdictCache {
     #[inline(always)]
-    fn index(&self, key: &CacheKey) -> usize {
+    fn hash(&self, key: &CacheKey) -> usize {
         let [a, b, c, d] = key.addresses;
         let mut hasher = self.hasher.build_hasher();
         hasher.write_u64(a ^ b.rotate_left(16) ^ c.rotate_left(32) ^ d.rotate_left(48));
         hasher.write_u64(key.header);
-        hasher.finish() as usize % SLOTS
+        hasher.finish() as usize
+    }
+
+    /// The slots that may hold the key, and the position of the first.
+    #[inline(always)]
+    fn ways<'s>(&self, slots: &'s [Slot], key: &CacheKey) -> (usize, &'s [Slot]) {
+        // Each tier has a power of two of positions.
+        let first = self.hash(key) & slots.len().saturating_sub(WAYS);
+        (first, slots.in_bounds(first..first + WAYS))
     }
 
     /// Returns true if the cache has the key, and then adds `volume` to its slot.
     #[inline(always)]
     pub fn hit(&self, key: &CacheKey, volume: Volume) -> bool {
-        let index = self.index(key);
-        let ways = self.slots.get().and_then(|slots| slots.get(index..index + WAYS));
-        let Some(slot) = ways.and_then(|ways| ways.iter().find(|slot| slot.holds(key))) else {
-            return false;
-        };
+        let Some(lane) = self.lanes.get(key.lane()) else { return false };
+        let slots = lane.tiers.get(lane.current_tier.load(Relaxed)).and_then(OnceLock::get);
+        let found = slots.and_then(|it| self.ways(it, key).1.iter().find(|slot| slot.holds(key)));
+        let Some(slot) = found else { return false };
         let added = (volume.packets << PACKETS_SHIFT) + volume.bytes;
         slot.sum.store(slot.sum.load(Relaxed).wrapping_add(added), Relaxed);
         true
     }
 
-    /// Replaces a flow of an earlier second, or else another flow of this thread. Returns the index of the slot.
+    /// Replaces a flow of an earlier second. Otherwise the lane grows, or else another flow of this thread is replaced.
+    /// Returns the number of the slot.
     pub fn insert(&self, key: &CacheKey) -> Option<usize> {
-        let slots = self.slots.get_or_init(|| (1..SLOTS + WAYS).map(|_| Slot::default()).collect());
-        let first = self.index(key);
-        let ways = || (first..).zip(slots.in_bounds(first..first + WAYS));
+        let lane = self.lanes.get(key.lane())?;
+        let tier = lane.current_tier.load(Relaxed);
+        let size = TIER_SLOTS.get(tier)?;
+        let allocate = || (1..size + WAYS).map(|_| Slot::default()).collect();
+        let (first, slots) = self.ways(lane.tiers.get(tier)?.get_or_init(allocate), key);
+        let ways = || (first..).zip(slots);
         let is_own = |slot: &Slot| (slot.header.load(Relaxed) ^ key.header) >> THREAD_SHIFT == 0;
         let stale = ways().find(|(_, slot)| match slot.second.load(Relaxed) {
             0 => true,
             second if is_own(slot) => second != key.second,
             second => key.second.saturating_sub(second) >= FOREIGN_SLOT_AGE_S,
         });
+        if stale.is_none() && tier + 1 < TIER_SLOTS.len() {
+            lane.current_tier.fetch_max(tier + 1, Relaxed);
+            return self.insert(key);
+        }
         let mut rotated = ways().skip(key.header as usize % WAYS).chain(ways());
         let (index, slot) = stale.or_else(|| rotated.find(|(_, slot)| is_own(slot)))?;
         slot.store(key);
-        Some(index)
+        Some((key.lane() * TIER_SLOTS.len() + tier) * TIER_STRIDE + index)
     }
 
-    pub fn read(&self, index: usize) -> SlotReading {
-        let slot = self.slots.get().and_then(|slots| slots.get(index));
+    pub fn read(&self, number: usize) -> SlotReading {
+        let tier = self.lanes.iter().flat_map(|lane| &lane.tiers).nth(number / TIER_STRIDE);
+        let slot = tier.and_then(|tier| tier.get()?.get(number % TIER_STRIDE));
         SlotReading(slot.map_or(0, |slot| slot.sum.load(Relaxed)))
     }
 }
@@ -175,11 +210,36 @@ mod tests {
         let key = |addresses| CacheKey { second: 1, header: 7, peer: 9, addresses };
         let (passed, other) = (key([1 << 16, 0, 0, 0]), key([0, 1, 0, 0]));
         let cache = VerdictCache::default();
-        assert_eq!(cache.index(&passed), cache.index(&other));
+        assert_eq!(cache.hash(&passed), cache.hash(&other));
         cache.insert(&passed);
         let contains = |key: &CacheKey| cache.hit(key, Volume::ZERO);
         assert!(contains(&passed) && !contains(&other));
         assert!(!contains(&CacheKey { peer: 11, ..passed }));
         assert!(!contains(&CacheKey { second: 2, ..passed }));
+    }
+
+    #[test]
+    fn each_of_many_threads_keeps_its_flows_and_their_sums() {
+        let cache = VerdictCache::default();
+        let keys = (0..16).flat_map(|thread| {
+            (0..500).map(move |port| CacheKey {
+                second: 1,
+                header: thread << THREAD_SHIFT | port,
+                peer: 9,
+                addresses: [1; 4],
+            })
+        });
+        let packet = Volume { packets: 1, bytes: 100 };
+        let mut numbers = std::collections::BTreeSet::new();
+        let mut hits = Vec::new();
+        for _ in 0..4 {
+            let (hit, missed): (Vec<_>, Vec<_>) =
+                keys.clone().partition(|it| cache.hit(it, packet));
+            numbers.extend(missed.iter().filter_map(|key| cache.insert(key)));
+            hits.push(hit.len() as u64);
+        }
+        assert!(hits.last() > Some(&7_900), "{hits:?}");
+        let sums = numbers.iter().map(|number| cache.read(*number).since(SlotReading(0)).packets);
+        assert_eq!(sums.sum::<u64>(), hits.iter().sum::<u64>());
     }
 }

@@ -69,7 +69,7 @@ impl Lab {
     pub(super) fn arrive_at_relay(&mut self, from: SocketAddr, at: SocketAddr, packet: &[u8]) {
         let relay = self.udp_relays.iter_mut().find(|relay| relay.at == at).unwrap();
         relay.received += 1;
-        let Some(pairs) = relay.pairs.as_mut().filter(|_| !(relay.drops)(packet)) else { return };
+        let Some(pairs) = relay.pairs.as_ref().filter(|_| !(relay.drops)(packet)) else { return };
         let mut sent = Vec::new();
         let now = Now { instant: self.now, unix_s: 0 };
         pairs.remove_expired(self.now);

@@ -10,7 +10,7 @@ use super::timers::{Demand, Retry, RetryTimer};
 use super::wire::{CookieReply, INITIATION, InitiationBody, Mac, Message, RESPONSE, ResponseBody};
 use super::{Channel, PeerId};
 use crate::datagram::{DatagramSource, RelayChannel};
-use crate::{DropReason, PublicKey};
+use crate::{DropReason, PublicKey, Workers};
 use foldhash::quality::FixedState;
 use std::collections::BTreeMap;
 use std::hash::BuildHasher;
@@ -79,6 +79,8 @@ struct Local {
     public_key: PublicKey,
     /// Every index that a pending handshake or a session has.
     indices: BTreeMap<u32, PeerId>,
+    /// An index selects the worker that receives its messages.
+    workers: Workers,
     events: Vec<Event>,
 }
 
@@ -118,8 +120,14 @@ impl Handshakes {
     pub fn new(private_key: [u8; 32]) -> Self {
         let public_key = public_key_of(&private_key);
         let (indices, events, limiter, peers, ids) = Default::default();
-        let local = Local { private_key: private_key.into(), public_key, indices, events };
+        let workers = Workers::ONE;
+        let local = Local { private_key: private_key.into(), public_key, indices, workers, events };
         Self { local, checker: CookieChecker::new(&public_key), limiter, peers, ids }
+    }
+
+    pub fn with_workers(mut self, workers: Workers) -> Self {
+        self.local.workers = workers;
+        self
     }
 
     pub fn take_events(&mut self) -> Vec<Event> {
@@ -428,7 +436,7 @@ impl Peer {
         mut draw: impl FnMut() -> Result<u32, DropReason>,
     ) -> Result<u32, DropReason> {
         let mut index = draw()?;
-        while local.indices.contains_key(&index) {
+        while local.indices.contains_key(&index) || !local.workers.steers_to(self.id, index) {
             index = draw()?;
         }
         local.indices.insert(index, self.id);

@@ -22,6 +22,7 @@ mod interop;
 #[cfg(test)]
 pub(crate) mod kit;
 mod replay;
+mod send_window;
 mod session;
 mod tai64n;
 #[cfg(test)]
@@ -32,10 +33,11 @@ mod wire;
 pub(crate) use channel::Channel;
 pub(crate) use constants::REKEY_ATTEMPT_TIME;
 pub(crate) use handshakes::{Event, Handshakes, Incoming, Now, PeerEvent};
+pub(crate) use send_window::SendPermit;
 pub(crate) use session::{HEADER_BYTES, Session, TAG_BYTES};
 pub(crate) use tai64n::Tai64nClock;
 pub(crate) use timers::Demand;
-pub(crate) use wire::transport_receiver;
+pub(crate) use wire::{TRANSPORT, transport_receiver};
 
 /// Identifies a peer within this process.
 pub(crate) type PeerId = u32;

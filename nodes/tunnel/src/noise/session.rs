@@ -3,6 +3,7 @@
 use super::constants::{REJECT_AFTER_MESSAGES, REJECT_AFTER_TIME};
 use super::crypto::{SecretKey, erase};
 use super::replay::ReplayWindow;
+use super::send_window::SendWindow;
 use super::wire::TRANSPORT;
 use crate::DropReason;
 use parking_lot::Mutex;
@@ -35,6 +36,7 @@ pub(crate) struct Session {
     pub(super) role: Role,
     /// When the peer last sent with this session.
     pub(super) received_ms: AtomicU64,
+    pub(super) send_window: SendWindow,
     remote_index: u32,
     sending_key: LessSafeKey,
     receiving_key: LessSafeKey,
@@ -55,6 +57,7 @@ impl Session {
             created_ms: now_ms,
             role,
             received_ms: AtomicU64::new(0),
+            send_window: SendWindow::default(),
             remote_index,
             sending_key: aead_key(&keys.sending)?,
             receiving_key: aead_key(&keys.receiving)?,

@@ -7,7 +7,7 @@ use crate::DropReason;
 pub(super) const INITIATION: [u8; 4] = [1, 0, 0, 0];
 pub(super) const RESPONSE: [u8; 4] = [2, 0, 0, 0];
 pub(super) const COOKIE_REPLY: [u8; 4] = [3, 0, 0, 0];
-pub(super) const TRANSPORT: [u8; 4] = [4, 0, 0, 0];
+pub(crate) const TRANSPORT: [u8; 4] = [4, 0, 0, 0];
 
 /// The fields `ephemeral`, `static` and `timestamp`.
 pub(super) type InitiationBody = [u8; 108];

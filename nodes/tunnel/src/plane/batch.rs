@@ -1,6 +1,7 @@
 //! Encrypted datagrams for one peer, sent with one system call (UDP GSO).
 
 use super::peers::PeerState;
+use crate::noise::{SendPermit, Session};
 use std::sync::Arc;
 
 /// Linux limits a GSO packet to this many segments and to the size of an IPv6 UDP datagram.
@@ -9,27 +10,39 @@ pub(super) const BYTES_MAX: usize = 65_487;
 
 /// All datagrams except the last have the size of the first.
 pub(crate) struct Batch {
+    /// The worker that sends it. Other threads use the first socket, and never wait for a permit.
+    pub worker: Option<usize>,
     bytes: Vec<u8>,
     end: usize,
     segment_size: usize,
     count: usize,
     /// The last datagram was shorter, so no more can follow.
     is_closed: bool,
-    peer: Option<Arc<PeerState>>,
+    recipient: Option<Recipient>,
+}
+
+/// The peer of a batch, and the session that encrypts it.
+pub(crate) struct Recipient {
+    pub peer: Arc<PeerState>,
+    pub permit: SendPermit,
 }
 
 impl Default for Batch {
     fn default() -> Self {
-        let (end, segment_size, count, is_closed, peer) = Default::default();
-        Self { bytes: vec![0; BYTES_MAX], end, segment_size, count, is_closed, peer }
+        let (worker, end, segment_size, count, is_closed, recipient) = Default::default();
+        Self { worker, bytes: vec![0; BYTES_MAX], end, segment_size, count, is_closed, recipient }
     }
 }
 
 impl Batch {
+    pub fn of_worker(worker: usize) -> Self {
+        Self { worker: Some(worker), ..Self::default() }
+    }
+
     /// Returns true if a datagram of this length can join the batch.
-    pub fn fits(&self, peer: &PeerState, length: usize) -> bool {
-        self.peer.as_ref().is_none_or(|current| {
-            current.id == peer.id
+    pub fn fits(&self, session: &Arc<Session>, length: usize) -> bool {
+        self.recipient.as_ref().is_none_or(|current| {
+            Arc::ptr_eq(&current.permit.session, session)
                 && !self.is_closed
                 && length <= self.segment_size
                 && self.count < DATAGRAMS_MAX
@@ -38,10 +51,20 @@ impl Batch {
     }
 
     /// Reserves space for a datagram that fits; `None` if it exceeds the maximum datagram size.
-    pub fn add(&mut self, peer: &Arc<PeerState>, length: usize) -> Option<&mut [u8]> {
+    pub fn add(
+        &mut self,
+        peer: &Arc<PeerState>,
+        session: &Arc<Session>,
+        length: usize,
+    ) -> Option<&mut [u8]> {
         let slot = self.bytes.get_mut(self.end..self.end + length)?;
-        if self.peer.is_none() {
-            (self.peer, self.segment_size) = (Some(peer.clone()), length);
+        if self.recipient.is_none() {
+            let permit = match self.worker {
+                Some(_) => SendPermit::acquire(session),
+                None => SendPermit::force(session),
+            };
+            self.recipient = Some(Recipient { peer: peer.clone(), permit });
+            self.segment_size = length;
         }
         self.is_closed = length < self.segment_size;
         self.end += length;
@@ -55,15 +78,15 @@ impl Batch {
         self.count = self.count.saturating_sub(1);
         self.is_closed = false;
         if self.count == 0 {
-            self.peer = None;
+            self.recipient = None;
         }
     }
 
-    /// Empties the batch and returns the peer, the datagrams and the segment size.
-    pub fn take_datagrams(&mut self) -> Option<(Arc<PeerState>, &[u8], usize)> {
-        let peer = self.peer.take()?;
+    /// Empties the batch and returns the recipient, the datagrams and the segment size.
+    pub fn take_datagrams(&mut self) -> Option<(Recipient, &[u8], usize)> {
+        let recipient = self.recipient.take()?;
         let end = std::mem::take(&mut self.end);
         (self.count, self.is_closed) = (0, false);
-        Some((peer, self.bytes.get(..end)?, self.segment_size))
+        Some((recipient, self.bytes.get(..end)?, self.segment_size))
     }
 }

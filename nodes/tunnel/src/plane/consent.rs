@@ -25,9 +25,8 @@ pub struct LockDrop {
 }
 
 impl Plane {
-    /// Takes effect with the next batch of packets.
     pub fn set_consent(&self, consent: Consent) {
-        self.peers_write().consent = consent;
+        self.change_table(|table| table.consent = consent);
     }
 
     /// Call this between receiving a batch and checking it, so that no packet reaches a network that the machine has just joined.

@@ -4,7 +4,9 @@ use super::batch::Batch;
 use super::peers::PeerState;
 use super::*;
 use crate::datagram::{MessageTarget, OutgoingMessage};
-use crate::noise::{Event, HEADER_BYTES, Incoming, Now, PeerEvent, TAG_BYTES, Tai64nClock};
+use crate::noise::{
+    Event, HEADER_BYTES, Incoming, Now, PeerEvent, SendPermit, TAG_BYTES, Tai64nClock,
+};
 use std::collections::VecDeque;
 use std::sync::mpsc::RecvTimeoutError;
 use std::time::SystemTime;
@@ -260,7 +262,8 @@ impl Control<'_> {
         let now_ms = self.plane.now_ms();
         let mut message = [0; HEADER_BYTES + TAG_BYTES];
         if let Some(session) = peer.channel.current(now_ms)
-            && let Some(counter) = session.reserve_counters(1)
+            && let permit = SendPermit::force(&session)
+            && let Some(counter) = permit.session.reserve_counters(1)
             && session.seal(counter, &mut message).is_ok()
             && self.send(peer, &message)
         {
@@ -271,11 +274,17 @@ impl Control<'_> {
     /// Returns false if the message is held back: the peer may have moved to another vrouter of this gateway.
     fn send(&self, peer: &PeerState, message: &[u8]) -> bool {
         if let Destination::Address(at) = peer.destination()
-            && self.plane.socket.called.table().suppresses(message, at)
+            && self.plane.socket.called.suppresses(message, at)
         {
             return false;
         }
-        self.plane.send(peer, message, message.len(), DatagramKind::of(message));
+        self.plane.send(
+            &self.plane.socket,
+            peer,
+            message,
+            message.len(),
+            DatagramKind::of(message),
+        );
         true
     }
 }

@@ -1,6 +1,5 @@
-//! The receive path: from the peers to the TUN device, or on to other peers.
+//! The receive path: from the peers to the TUN device, or to `forwarding.rs`.
 
-use super::batch::BYTES_MAX;
 use super::consent::REFUSALS_MAX;
 use super::peers::PeerState;
 use super::socket::Inbox;
@@ -9,9 +8,7 @@ use crate::MTU_MIN;
 use crate::bounds::InBounds;
 use crate::datagram::RelayChannel;
 use crate::noise::{HEADER_BYTES, Session, TAG_BYTES, transport_receiver};
-use crate::packet::{
-    Content, GroBatch, PACKETS_MAX, VNET_BYTES, addresses, clamp_mss, content, later_fragments,
-};
+use crate::packet::{GroBatch, PACKETS_MAX, VNET_BYTES, addresses, clamp_mss};
 use crate::peer_path::Received;
 use cvlan_base::net::udp_relay::Channel;
 use std::io::IoSlice;
@@ -26,10 +23,10 @@ const EINVAL: i32 = 22;
 const RELAY_BATCH_MAX: usize = 64;
 
 /// A packet decrypted in place.
-struct Decrypted {
-    packet: Range<usize>,
+pub(super) struct Decrypted {
+    pub packet: Range<usize>,
     /// The plaintext, including padding.
-    plaintext: Range<usize>,
+    pub plaintext: Range<usize>,
 }
 
 /// Consecutive datagrams of one session from one source.
@@ -48,36 +45,13 @@ struct Series {
     refusals: Vec<Vec<u8>>,
 }
 
-/// Adjacent encrypted datagrams that a hub forwards to one peer. Only the last may be shorter than `segment_size`.
-struct Run {
-    peer: Arc<PeerState>,
-    datagrams: Range<usize>,
-    segment_size: usize,
-}
-
-/// The flow key shared by a connection's packets.
-type Connection = (IpAddr, IpAddr, Content);
-
-/// Returns `None` for ICMP errors and first fragments, each of which the filter must see.
-fn connection_of(packet: &[u8]) -> Option<Connection> {
-    let (source, to, _) = addresses(packet)?;
-    let content = content(packet).filter(|content| *content != Content::Error)?;
-    later_fragments(packet).is_none().then_some((source, to, content))
-}
-
-/// The packets at the start of `later` that can share the verdict of `first`.
-fn same_connection(first: &[u8], later: &[Decrypted], buffer: &[u8]) -> Volume {
-    let Some(connection) = connection_of(first) else { return Volume::ZERO };
-    let packets = later.iter().map(|it| buffer.in_bounds(it.packet.clone()));
-    packets.take_while(|packet| connection_of(packet) == Some(connection)).map(Volume::of).sum()
-}
-
 impl Plane {
-    pub(super) fn incoming(&self) {
+    pub(super) fn incoming(&self, worker: usize) {
+        let gate = self.barrier.add_gate();
         let (mut inbox, mut gro_batch) = (Inbox::default(), GroBatch::default());
         loop {
-            match self.socket.receive(&mut inbox, &self.stop) {
-                Ok(true) => self.deliver_packets(&mut inbox, &mut gro_batch),
+            match self.socket_of(worker).receive(&mut inbox, &self.stop) {
+                Ok(true) => gate.run(|| self.deliver_packets(worker, &mut inbox, &mut gro_batch)),
                 Ok(false) => return,
                 Err(error) => return self.fail("cannot read from the UDP socket", &error),
             }
@@ -86,6 +60,7 @@ impl Plane {
 
     /// Receives relayed packets until the sender of `queue` is dropped.
     pub(super) fn relayed(&self, queue: &Receiver<(PublicKey, Bytes)>) {
+        let gate = self.barrier.add_gate();
         let (mut inbox, mut gro_batch) = (Inbox::default(), GroBatch::default());
         while let Ok(first) = queue.recv() {
             inbox.bytes.clear();
@@ -105,7 +80,7 @@ impl Plane {
                     segment_size,
                 });
             }
-            self.deliver_packets(&mut inbox, &mut gro_batch);
+            gate.run(|| self.deliver_packets(0, &mut inbox, &mut gro_batch));
         }
     }
 
@@ -115,11 +90,11 @@ impl Plane {
     }
 
     /// Decrypts the received datagrams and delivers them.
-    fn deliver_packets(&self, inbox: &mut Inbox, gro_batch: &mut GroBatch) {
+    fn deliver_packets(&self, worker: usize, inbox: &mut Inbox, gro_batch: &mut GroBatch) {
         self.refresh_own_networks();
         let mut decrypted = self.open(inbox);
         match &self.output {
-            Output::Device(device) => {
+            Output::Device(queues) => {
                 let now_ms = self.now_ms();
                 let filter = self.translate_batch(&mut inbox.bytes, &mut decrypted, now_ms);
                 for Decrypted { packet, .. } in decrypted {
@@ -131,7 +106,7 @@ impl Plane {
                         continue;
                     }
                     self.count_merged(filter.as_deref(), &inbox.bytes, gro_batch, now_ms);
-                    self.write(device, &mut inbox.bytes, gro_batch);
+                    self.write(queues, worker, &mut inbox.bytes, gro_batch);
                     let bytes = inbox.bytes.in_bounds(packet.clone());
                     if filter
                         .as_ref()
@@ -141,7 +116,7 @@ impl Plane {
                     }
                 }
                 self.count_merged(filter.as_deref(), &inbox.bytes, gro_batch, now_ms);
-                self.write(device, &mut inbox.bytes, gro_batch);
+                self.write(queues, worker, &mut inbox.bytes, gro_batch);
             }
             Output::Stack(stack) => {
                 let (filter, now_ms) = (self.peers().filter.clone(), self.now_ms());
@@ -154,7 +129,9 @@ impl Plane {
                     stack.receive(&packets);
                 }
             }
-            Output::Switch(pass, count) => self.forward(pass, count, &mut inbox.bytes, &decrypted),
+            Output::Switch(..) => {
+                self.forward(self.socket_of(worker), &mut inbox.bytes, &decrypted)
+            }
         }
     }
 
@@ -370,8 +347,15 @@ impl Plane {
     }
 
     /// Writes a GRO batch to the TUN device and clears it.
-    fn write(&self, device: &SyncDevice, buffer: &mut [u8], gro_batch: &mut GroBatch) {
+    fn write(
+        &self,
+        queues: &TunQueues,
+        worker: usize,
+        buffer: &mut [u8],
+        gro_batch: &mut GroBatch,
+    ) {
         let Some(header) = gro_batch.finish(buffer) else { return };
+        let device = queues.for_write(gro_batch.parts(buffer).next().unwrap_or_default(), worker);
         let mut slices = [IoSlice::new(&[]); PACKETS_MAX + 1];
         let mut count = 0;
         for (slice, part) in
@@ -407,104 +391,5 @@ impl Plane {
             Ok(_) => {}
         }
         gro_batch.clear();
-    }
-
-    /// Asks the hub's switch for a verdict, re-encrypts the packets in place and forwards them.
-    /// Packets that arrived in one batch leave in one batch.
-    fn forward(&self, pass: &Pass, count: &Count, buffer: &mut [u8], decrypted: &[Decrypted]) {
-        let now_ms = self.now_ms();
-        // The next hop, and the index of the last packet that shares its verdict.
-        let mut cached: Option<(Arc<PeerState>, usize)> = None;
-        let mut runs: Vec<Run> = Vec::new();
-        for (index, Decrypted { packet, plaintext }) in decrypted.iter().enumerate() {
-            let bytes = buffer.in_bounds(packet.clone());
-            if cached.as_ref().is_none_or(|(_, last)| index > *last) {
-                let Some((_, to, _)) = addresses(bytes) else { continue };
-                let Some(peer) = self.next_hop(pass, bytes, to) else { continue };
-                let later = decrypted.get(index + 1..).unwrap_or_default();
-                let further = same_connection(bytes, later, buffer);
-                if further.packets > 0 {
-                    count(bytes, further);
-                }
-                cached = Some((peer, index + further.packets as usize));
-            }
-            let Some((peer, _)) = &cached else { continue };
-            let session = peer.channel.current(now_ms);
-            let reserved =
-                session.and_then(|session| Some((session.reserve_counters(1)?, session)));
-            let Some((counter, session)) = reserved else {
-                self.inject(bytes, Some(peer));
-                continue;
-            };
-            let range = plaintext.start - HEADER_BYTES..plaintext.end + TAG_BYTES;
-            let Some(datagram) = buffer.get_mut(range.clone()) else { continue };
-            if let Err(reason) = session.seal(counter, datagram) {
-                self.drops.add(reason, 1);
-                continue;
-            }
-            let length = range.len();
-            if let Some(Run { peer: of, datagrams, segment_size }) = runs.last_mut()
-                && of.id == peer.id
-                && datagrams.end == range.start
-                && datagrams.len() % *segment_size == 0
-                && length <= *segment_size
-                && datagrams.len() + length <= BYTES_MAX
-            {
-                datagrams.end = range.end;
-                continue;
-            }
-            // A GSO packet gains nothing from waiting.
-            if runs.last().is_some_and(|run| run.datagrams.len() > run.segment_size) {
-                self.send_runs(&mut runs, buffer, now_ms);
-            }
-            runs.push(Run { peer: peer.clone(), datagrams: range, segment_size: length });
-        }
-        self.send_runs(&mut runs, buffer, now_ms);
-    }
-
-    /// The peer to forward a packet to, if any.
-    fn next_hop(
-        &self,
-        pass: &dyn Fn(&[u8]) -> Verdict,
-        packet: &[u8],
-        to: IpAddr,
-    ) -> Option<Arc<PeerState>> {
-        let peer = match pass(packet) {
-            Verdict::Forward => self.peers().by_address(to).cloned().ok_or(DropReason::NoRoute),
-            Verdict::ForwardTo(key) => self.peer(&key).ok_or(DropReason::NoRoute),
-            Verdict::Reply(response) => {
-                self.inject(&response, None);
-                return None;
-            }
-            // The switch counts its own drops.
-            Verdict::Drop => return None,
-        };
-        peer.inspect_err(|reason| self.drops.add(*reason, 1)).ok()
-    }
-
-    /// Sends the runs in order. Single datagrams share a system call, whichever peers they go to.
-    fn send_runs(&self, runs: &mut Vec<Run>, buffer: &[u8], now_ms: u64) {
-        let mut singles = Vec::with_capacity(runs.len());
-        let flush = |singles: &mut Vec<(SocketAddr, &[u8])>| {
-            let failed = self.socket.send_each(singles);
-            if failed > 0 {
-                self.drops.add(DropReason::SendFailed, failed);
-            }
-            singles.clear();
-        };
-        for Run { peer, datagrams, segment_size } in runs.drain(..) {
-            let datagrams = buffer.in_bounds(datagrams);
-            match peer.destination() {
-                Destination::Address(at) if datagrams.len() == segment_size => {
-                    singles.push((at, datagrams))
-                }
-                _ => {
-                    flush(&mut singles);
-                    self.send(&peer, datagrams, segment_size, DatagramKind::Data);
-                }
-            }
-            peer.record_sent(datagrams.len(), true, now_ms);
-        }
-        flush(&mut singles);
     }
 }

@@ -9,23 +9,28 @@
 //!                             ▼
 //!               control: handshakes, timers, messages about paths
 //! ```
-//! Each has its own thread, and one more receives packets from the relay. They share [`PeerTable`],
-//! which they lock once per batch. A peer change takes effect immediately and affects no other
-//! peer.
+//! Each worker has a TUN queue, a UDP socket, and a thread for each direction. No packet passes between workers:
+//! `workers.rs` gives each peer's datagrams to one socket, and the kernel gives each flow to one queue. One more thread
+//! receives from the TCP relay. All share [`PeerTable`]. A peer change affects no other peer, and returns when no
+//! packet that it forbids can pass any more (`barrier.rs`).
 
+mod barrier;
 mod batch;
 mod consent;
 mod control;
 mod dns_hook;
 mod exit_dns;
+mod forwarding;
 mod gso_support;
 mod ident_hook;
 mod incoming;
 mod outgoing;
 mod peers;
 mod socket;
+mod steering;
 #[cfg(test)]
 mod tests;
+mod tun_queues;
 mod uapi;
 mod user_stack;
 mod wait;
@@ -36,6 +41,7 @@ pub use exit_dns::{EXIT_RESOLVER, ExitDns, ExitDnsPort};
 pub use ident_hook::{IdentHook, IdentPort};
 pub(crate) use peers::PeerState;
 pub(crate) use socket::Socket;
+pub(crate) use tun_queues::TunQueues;
 pub use user_stack::{PacketPort, UserStack};
 
 use crate::clock::{clock, epoch};
@@ -46,12 +52,14 @@ use crate::packet::{GroProtocols, Volume};
 use crate::peer_transport::PeerTransport;
 use crate::{
     DropReason, Filter, FilterReport, Offloads, PeerStats, PrefixTable, PublicKey, Reach,
-    TunnelError,
+    ReadMostly, TunnelError, Workers,
 };
+use barrier::Barrier;
 use bytes::Bytes;
 use control::Command;
+use crossbeam_utils::sync::{ShardedLockReadGuard, ShardedLockWriteGuard};
 use ipnet::IpNet;
-use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use parking_lot::Mutex;
 use peers::PeerTable;
 use socket::{Arrival, is_gso_error};
 use std::io;
@@ -62,7 +70,6 @@ use std::sync::{Arc, OnceLock};
 use std::thread::{Builder, JoinHandle};
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
-use tun_rs::SyncDevice;
 use uapi::UapiListener;
 use wait::StopSignal;
 
@@ -83,7 +90,7 @@ pub enum Verdict {
 
 /// Where decrypted packets go.
 pub(crate) enum Output {
-    Device(Arc<SyncDevice>),
+    Device(TunQueues),
     /// Userspace mode, without a TUN device.
     Stack(Arc<dyn UserStack>),
     /// A hub: back to the peers.
@@ -100,8 +107,12 @@ pub(crate) struct Plane {
     started_at: Instant,
     /// The tunnel's MTU.
     mtu: usize,
-    peers: RwLock<PeerTable>,
+    peers: ReadMostly<PeerTable>,
+    barrier: Barrier,
+    /// The socket of the first worker, and of all threads that are no workers.
     pub socket: Socket,
+    /// The sockets of the other workers, on the same port.
+    further_sockets: Vec<Socket>,
     pub drops: DropCounters,
     lock_drops: Mutex<Vec<LockDrop>>,
     /// When the token bucket for the lock's ICMP errors is full again.
@@ -152,6 +163,7 @@ pub(crate) struct Start {
     pub output: Output,
     pub transport: Option<Arc<PeerTransport>>,
     pub offloads: Offloads,
+    pub workers: Workers,
     /// The interface name shown by `wg show`.
     pub name: String,
 }
@@ -177,16 +189,20 @@ impl PeerView {
 
 impl Plane {
     pub fn start(start: Start) -> Result<RunningPlane, TunnelError> {
-        let Start { private_key, mtu, socket, output, transport, offloads, name } = start;
+        let Start { private_key, mtu, socket, output, transport, offloads, workers, name } = start;
         let failed = |error: io::Error| TunnelError::WireGuard(error.to_string());
-        let handshakes = Handshakes::new(private_key);
+        let further_sockets = socket.share_port(workers);
+        let workers = Workers::new(1 + further_sockets.len());
+        let handshakes = Handshakes::new(private_key).with_workers(workers);
         let (commands, received) = channel();
         let (relayed, from_relay) = sync_channel(RELAYED_MAX);
         let plane = Arc::new(Plane {
             started_at: epoch(),
             mtu: usize::from(mtu),
-            peers: RwLock::default(),
+            peers: ReadMostly::default(),
+            barrier: Barrier::default(),
             socket,
+            further_sockets,
             drops: DropCounters::default(),
             lock_drops: Mutex::default(),
             icmp_bucket_full_ms: AtomicU64::new(0),
@@ -214,10 +230,11 @@ impl Plane {
             thread.map(|thread| running.threads.push(thread)).map_err(failed)
         };
         spawn("control", Box::new(move |plane| plane.control(handshakes, &received)))?;
-        spawn("incoming", Box::new(|plane| plane.incoming()))?;
-        if let Output::Device(device) = &plane.output {
-            let device = device.clone();
-            spawn("outgoing", Box::new(move |plane| plane.outgoing(&device)))?;
+        for worker in 0..workers.count() {
+            spawn("incoming", Box::new(move |plane| plane.incoming(worker)))?;
+        }
+        for worker in 0..plane.tun_queues().map_or(0, TunQueues::count) {
+            spawn("outgoing", Box::new(move |plane| plane.outgoing(worker)))?;
         }
         if transport.is_some() {
             spawn("relayed", Box::new(move |plane| plane.relayed(&from_relay)))?;
@@ -233,12 +250,44 @@ impl Plane {
         clock().saturating_duration_since(self.started_at).as_millis() as u64 + 1
     }
 
-    fn peers(&self) -> RwLockReadGuard<'_, PeerTable> {
+    fn peers(&self) -> ShardedLockReadGuard<'_, PeerTable> {
         self.peers.read()
     }
 
-    fn peers_write(&self) -> RwLockWriteGuard<'_, PeerTable> {
+    fn peers_write(&self) -> ShardedLockWriteGuard<'_, PeerTable> {
         self.peers.write()
+    }
+
+    /// Changes what may pass.
+    fn change_table<T>(&self, change: impl FnOnce(&mut PeerTable) -> T) -> T {
+        let result = change(&mut self.peers_write());
+        self.wait_for_workers();
+        result
+    }
+
+    /// Returns when the packets that were checked before this call have been passed on. A congested uplink must not
+    /// delay a revocation, so packets that find no space in a send buffer are dropped meanwhile.
+    pub fn wait_for_workers(&self) {
+        self.sockets().for_each(|socket| socket.is_urgent.store(true, Relaxed));
+        self.barrier.wait();
+        self.sockets().for_each(|socket| socket.is_urgent.store(false, Relaxed));
+    }
+
+    fn sockets(&self) -> impl Iterator<Item = &Socket> {
+        [&self.socket].into_iter().chain(&self.further_sockets)
+    }
+
+    /// Workers share the first socket if the kernel has refused more.
+    fn socket_of(&self, worker: usize) -> &Socket {
+        let further = worker.checked_sub(1).and_then(|index| self.further_sockets.get(index));
+        further.unwrap_or(&self.socket)
+    }
+
+    fn tun_queues(&self) -> Option<&TunQueues> {
+        match &self.output {
+            Output::Device(queues) => Some(queues),
+            Output::Stack(_) | Output::Switch(..) => None,
+        }
     }
 
     /// Marks the data plane as permanently failed.
@@ -258,23 +307,21 @@ impl Plane {
 
     /// Sets the active GSO and GRO offloads.
     pub fn offloads_set(&self, offloads: Offloads) {
-        self.socket.set_gro(offloads.udp_receive);
+        self.sockets().for_each(|socket| socket.set_gro(offloads.udp_receive));
         self.sends_segments.store(offloads.udp_send, Relaxed);
-        let supports_udp_gso = match &self.output {
-            Output::Device(device) => device.udp_gso(),
-            Output::Stack(_) | Output::Switch(..) => false,
-        };
+        let supports_udp_gso = self.tun_queues().is_some_and(|it| it.of_worker(0).udp_gso());
         self.merges_tcp.store(offloads.tun_tcp, Relaxed);
         self.merges_udp.store(offloads.tun_udp && supports_udp_gso, Relaxed);
     }
 
-    /// Sets the packet filter, starting with the next packet.
+    /// Sets the packet filter.
     pub fn filter_set(&self, filter: Option<Arc<Filter>>) {
-        self.peers_write().filter = filter;
+        // The old filter flushes its flow logs when it is dropped, which must not block the workers.
+        drop(self.change_table(|table| std::mem::replace(&mut table.filter, filter)));
     }
 
     pub fn prefixes_set(&self, prefixes: PrefixTable) {
-        self.peers_write().prefixes = prefixes;
+        self.change_table(|table| table.prefixes = prefixes);
     }
 
     pub fn filter_report(&self) -> FilterReport {
@@ -293,18 +340,20 @@ impl Plane {
         removed: &[PublicKey],
         upserts: impl Iterator<Item = (PublicKey, Vec<IpNet>)>,
     ) -> Vec<Arc<PeerState>> {
-        let (mut new, mut table) = (Vec::new(), self.peers_write());
-        for id in removed.iter().filter_map(|key| table.remove(key)) {
-            let _ = self.commands.send(Command::Removed(id));
-        }
-        for (key, allowed) in upserts {
-            let (peer, is_new) = table.upsert(key, allowed);
-            if is_new {
-                let _ = self.commands.send(Command::Added(peer.clone()));
-                new.push(peer);
+        self.change_table(|table| {
+            for id in removed.iter().filter_map(|key| table.remove(key)) {
+                let _ = self.commands.send(Command::Removed(id));
             }
-        }
-        new
+            let mut new = Vec::new();
+            for (key, allowed) in upserts {
+                let (peer, is_new) = table.upsert(key, allowed);
+                if is_new {
+                    let _ = self.commands.send(Command::Added(peer.clone()));
+                    new.push(peer);
+                }
+            }
+            new
+        })
     }
 
     pub fn peer(&self, key: &PublicKey) -> Option<Arc<PeerState>> {
@@ -383,7 +432,14 @@ impl Plane {
     }
 
     /// Sends equal-sized datagrams to a peer over its current path. The last may be shorter.
-    fn send(&self, peer: &PeerState, datagrams: &[u8], segment_size: usize, kind: DatagramKind) {
+    fn send(
+        &self,
+        socket: &Socket,
+        peer: &PeerState,
+        datagrams: &[u8],
+        segment_size: usize,
+        kind: DatagramKind,
+    ) {
         let via = match peer.destination() {
             Destination::Nowhere => SendVia::Nowhere,
             Destination::Address(at) => SendVia::Direct(at),
@@ -406,21 +462,28 @@ impl Plane {
         }
         match via {
             SendVia::Direct(at) | SendVia::Both(at) => {
-                self.send_to(peer, at, datagrams, segment_size)
+                self.send_to(socket, peer, at, datagrams, segment_size)
             }
             SendVia::UdpRelay(to) | SendVia::BothRelays(to) => {
                 let mut datagrams = datagrams.to_vec();
                 datagrams.chunks_mut(segment_size.max(1)).for_each(|it| to.channel.insert_into(it));
-                self.send_to(peer, to.at, &datagrams, segment_size);
+                self.send_to(socket, peer, to.at, &datagrams, segment_size);
             }
             SendVia::Relay | SendVia::Nowhere => {}
         }
     }
 
-    fn send_to(&self, peer: &PeerState, at: SocketAddr, datagrams: &[u8], segment_size: usize) {
+    fn send_to(
+        &self,
+        socket: &Socket,
+        peer: &PeerState,
+        at: SocketAddr,
+        datagrams: &[u8],
+        segment_size: usize,
+    ) {
         let is_one = datagrams.len() <= segment_size;
         if is_one || self.sends_segments.load(Relaxed) && peer.gso.is_usable(at, self.now_ms()) {
-            match self.socket.send(at, datagrams, segment_size) {
+            match socket.send(at, datagrams, segment_size) {
                 Err(error) if !is_one && is_gso_error(&error) => {
                     tracing::debug!(%at, "UDP GSO failed; sending single datagrams: {error}");
                     peer.gso.record_failure(at, self.now_ms());
@@ -435,7 +498,7 @@ impl Plane {
             }
         }
         for datagram in datagrams.chunks(segment_size.max(1)) {
-            if self.socket.send(at, datagram, segment_size).is_err() {
+            if socket.send(at, datagram, segment_size).is_err() {
                 self.drops.add(DropReason::SendFailed, 1);
             }
         }

@@ -1,6 +1,6 @@
 //! The transmit path: from the TUN device to the peers.
 
-use super::batch::Batch;
+use super::batch::{Batch, Recipient};
 use super::peers::PeerState;
 use super::wait::{WaitResult, wait};
 use super::*;
@@ -25,32 +25,56 @@ const BULK_BYTES: usize = 60_000;
 const FRAME_BYTES: usize = VNET_BYTES + (1 << 16);
 
 impl Plane {
-    pub(super) fn outgoing(&self, device: &SyncDevice) {
-        let (mut frame, mut batch) = (vec![0; FRAME_BYTES], Batch::default());
+    pub(super) fn outgoing(&self, worker: usize) {
+        let Some(queues) = self.tun_queues() else { return };
         let heartbeat = Heartbeat::new("transmit");
+        let gate = self.barrier.add_gate();
+        // A worker that gets no packet costs no memory for them.
+        let mut buffers = None;
+        let device = queues.of_worker(worker);
+        while wait(device, PollFlags::IN, Some(&self.stop), None) == WaitResult::Ready {
+            let (frame, batch) =
+                buffers.get_or_insert_with(|| (vec![0; FRAME_BYTES], Batch::of_worker(worker)));
+            let sent = gate.run(|| {
+                let read = self.read_queue(queues, frame, batch, &heartbeat);
+                self.flush(batch);
+                read
+            });
+            match sent {
+                Err(error)
+                    if !matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) =>
+                {
+                    return self.fail("cannot read from the TUN device", &error);
+                }
+                _ => heartbeat.idle(),
+            }
+        }
+    }
+
+    /// Encrypts the packets of the batch's worker until its queue is empty, or a change waits for it.
+    fn read_queue(
+        &self,
+        queues: &TunQueues,
+        buffer: &mut [u8],
+        batch: &mut Batch,
+        heartbeat: &Heartbeat,
+    ) -> io::Result<()> {
+        let worker = batch.worker.unwrap_or_default();
         loop {
             heartbeat.busy();
-            match device.recv(&mut frame) {
-                Ok(length) => {
-                    let frame = frame.in_bounds_mut(..length);
-                    let is_diverted = self.divert_dns(frame) || self.divert_ssh_syn(frame);
-                    if !is_diverted {
-                        self.seal(frame, &mut batch);
-                    }
-                    // A flood of queries keeps the device readable, and must not hold back a batch.
-                    if is_diverted || (SHORT_BYTES..BULK_BYTES).contains(&length) {
-                        self.flush(&mut batch);
-                    }
-                }
-                Err(error) if error.kind() == ErrorKind::Interrupted => {}
-                Err(error) if error.kind() == ErrorKind::WouldBlock => {
-                    self.flush(&mut batch);
-                    heartbeat.idle();
-                    if wait(device, PollFlags::IN, Some(&self.stop), None) == WaitResult::Stopped {
-                        return;
-                    }
-                }
-                Err(error) => return self.fail("cannot read from the TUN device", &error),
+            let length = queues.of_worker(worker).recv(buffer)?;
+            let frame = buffer.in_bounds_mut(..length);
+            queues.record_read(frame.get(VNET_BYTES..).unwrap_or_default(), worker);
+            let is_diverted = self.divert_dns(frame) || self.divert_ssh_syn(frame);
+            if !is_diverted {
+                self.seal(frame, batch);
+            }
+            // A flood of queries keeps the device readable, and must not hold back a batch.
+            if is_diverted || (SHORT_BYTES..BULK_BYTES).contains(&length) {
+                self.flush(batch);
+            }
+            if self.barrier.is_awaited() {
+                return Ok(());
             }
         }
     }
@@ -134,14 +158,14 @@ impl Plane {
 
     pub(super) fn reply(&self, reply: Option<Vec<u8>>) {
         match (&self.output, reply) {
-            (Output::Device(device), Some(mut reply)) => {
+            (Output::Device(queues), Some(mut reply)) => {
                 if let Some(translator) = &self.peers().prefixes.translator {
                     // A DNS response has a local address already, and stays as it is.
                     let _ = translator.translate_inbound(&mut reply);
                 }
                 // A device with a full queue drops it, like any other packet.
                 let parts = [IoSlice::new(&[0; VNET_BYTES]), IoSlice::new(&reply)];
-                let _ = device.send_vectored(&parts);
+                let _ = queues.for_write(&reply, 0).send_vectored(&parts);
             }
             (Output::Stack(stack), Some(reply)) => stack.receive_error_reply(reply),
             _ => {}
@@ -167,38 +191,20 @@ impl Plane {
             return self.drops.add(DropReason::TooBig, frame.count());
         }
         let count = frame.count();
-        let Some(first) = session.reserve_counters(count) else {
-            return self.drops.add(DropReason::NoSession, count);
-        };
         for n in 0..count {
             let length = frame.length(n);
             let size = HEADER_BYTES + self.padded(length) + TAG_BYTES;
-            if !batch.fits(peer, size) {
+            if !batch.fits(&session, size) {
                 self.flush(batch);
             }
-            let Some(datagram) = batch.add(peer, size) else {
+            let Some(datagram) = batch.add(peer, &session, size) else {
                 return self.drops.add(DropReason::InvalidPacket, count - n);
             };
-            if self.seal_one(&session, first + n as u64, &frame, n, datagram).is_none() {
+            if let Err(reason) = seal_segment(&session, &frame, n, datagram) {
                 batch.remove_last(size);
-                self.drops.add(DropReason::InvalidPacket, 1);
+                self.drops.add(reason, 1);
             }
         }
-    }
-
-    fn seal_one(
-        &self,
-        session: &Session,
-        counter: u64,
-        frame: &GsoPacket,
-        n: usize,
-        datagram: &mut [u8],
-    ) -> Option<()> {
-        let (plaintext, padding) =
-            datagram.get_mut(HEADER_BYTES..)?.split_at_mut_checked(frame.length(n))?;
-        frame.write(n, plaintext)?;
-        padding.fill(0);
-        session.seal(counter, datagram).ok()
     }
 
     /// Pads to a multiple of 16 bytes (whitepaper, 5.4.6), but not beyond the MTU.
@@ -208,8 +214,10 @@ impl Plane {
 
     /// Sends the batched datagrams.
     pub(super) fn flush(&self, batch: &mut Batch) {
-        if let Some((peer, datagrams, segment_size)) = batch.take_datagrams() {
-            self.send(&peer, datagrams, segment_size, DatagramKind::Data);
+        let socket = self.socket_of(batch.worker.unwrap_or_default());
+        if let Some((recipient, datagrams, segment_size)) = batch.take_datagrams() {
+            let Recipient { peer, .. } = &recipient;
+            self.send(socket, peer, datagrams, segment_size, DatagramKind::Data);
             peer.record_sent(datagrams.len(), true, self.now_ms());
         }
     }
@@ -227,4 +235,18 @@ impl Plane {
         }
         self.flush(&mut batch);
     }
+}
+
+fn seal_segment(
+    session: &Session,
+    frame: &GsoPacket,
+    n: usize,
+    datagram: &mut [u8],
+) -> Result<(), DropReason> {
+    let body = datagram.get_mut(HEADER_BYTES..).ok_or(DropReason::InvalidPacket)?;
+    let (plaintext, padding) =
+        body.split_at_mut_checked(frame.length(n)).ok_or(DropReason::InvalidPacket)?;
+    frame.write(n, plaintext).ok_or(DropReason::InvalidPacket)?;
+    padding.fill(0);
+    session.seal(session.reserve_counters(1).ok_or(DropReason::NoSession)?, datagram)
 }

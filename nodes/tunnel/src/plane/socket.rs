@@ -1,7 +1,9 @@
 //! The UDP socket, with batched I/O in both directions on all local addresses. Replies leave from
 //! the address that the peer sent to (`source_address.rs`).
 
+use super::steering::steer_by_receiver;
 use super::wait::{StopSignal, WaitResult, wait};
+use crate::Workers;
 use crate::bounds::InBounds;
 use crate::datagram::DatagramSource;
 use crate::source_address::SourceAddresses;
@@ -12,14 +14,15 @@ use quinn_udp::{BATCH_SIZE, RecvMeta, Transmit, UdpSockRef, UdpSocketState};
 use rustix::event::PollFlags;
 use rustix::net::sockopt::{
     Ipv4PathMtuDiscovery, Ipv6PathMtuDiscovery, set_ip_mtu_discover, set_ipv6_mtu_discover,
-    set_socket_recv_buffer_size, set_socket_recv_buffer_size_force, set_socket_send_buffer_size,
-    set_socket_send_buffer_size_force,
+    set_socket_recv_buffer_size, set_socket_recv_buffer_size_force, set_socket_reuseport,
+    set_socket_send_buffer_size, set_socket_send_buffer_size_force,
 };
 use socket2::{Domain, Type};
 use std::io::{self, ErrorKind, IoSlice, IoSliceMut};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6, UdpSocket};
 use std::ops::Range;
 use std::os::fd::AsRawFd;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 /// Maximum size of one read, into which the kernel coalesces a sender's datagrams (GRO).
@@ -37,6 +40,8 @@ pub(crate) struct Socket {
     is_ipv6: bool,
     mark: Option<u32>,
     pub called: SourceAddresses,
+    /// While this is set, a send does not wait for space in the buffer.
+    pub is_urgent: AtomicBool,
 }
 
 /// Coalesced datagrams from one sender. All except the last have the size of the first.
@@ -56,23 +61,53 @@ pub(crate) struct Inbox {
 impl Socket {
     /// Binds for both families if the kernel has IPv6. Marked packets bypass the tunnel's routes.
     pub fn bind(port: u16, mark: Option<u32>, called: SourceAddresses) -> io::Result<Self> {
-        let open = |domain, at: SocketAddr| -> io::Result<UdpSocket> {
-            let socket = socket2::Socket::new(domain, Type::DGRAM, None)?;
-            if at.is_ipv6() {
-                socket.set_only_v6(false)?;
+        let socket = match open((Ipv6Addr::UNSPECIFIED, port).into(), mark, false) {
+            Err(error) if error.kind() != ErrorKind::AddrInUse => {
+                open((Ipv4Addr::UNSPECIFIED, port).into(), mark, false)
             }
-            if let Some(mark) = mark {
-                socket.set_mark(mark)?;
+            opened => opened,
+        };
+        Self::configure(socket?, mark, called)
+    }
+
+    /// Opens a socket on this port for each further worker, as far as the kernel allows. The first socket was bound alone,
+    /// so another daemon cannot have the port, and cannot get it later.
+    pub fn share_port(&self, workers: Workers) -> Vec<Self> {
+        let mut further = Vec::new();
+        for _ in 1..workers.count() {
+            match self.open_sibling() {
+                Ok(socket) => further.push(socket),
+                Err(error) => {
+                    tracing::warn!(
+                        "cannot open a UDP socket for each worker: {error}; receiving with {} of \
+                         {} workers",
+                        1 + further.len(),
+                        workers.count()
+                    );
+                    break;
+                }
             }
-            socket.bind(&at.into())?;
-            Ok(socket.into())
-        };
-        let ipv6 = open(Domain::IPV6, (Ipv6Addr::UNSPECIFIED, port).into());
-        let (socket, is_ipv6) = match ipv6 {
-            Ok(socket) => (socket, true),
-            Err(error) if error.kind() == ErrorKind::AddrInUse => return Err(error),
-            Err(_) => (open(Domain::IPV4, (Ipv4Addr::UNSPECIFIED, port).into())?, false),
-        };
+        }
+        if !further.is_empty()
+            && let Err(error) = steer_by_receiver(&self.socket, Workers::new(1 + further.len()))
+        {
+            tracing::debug!("peers are spread over the workers by their addresses: {error}");
+        }
+        further
+    }
+
+    fn open_sibling(&self) -> io::Result<Self> {
+        set_socket_reuseport(&self.socket, true)?;
+        let socket = open(self.socket.local_addr()?, self.mark, true)?;
+        Self::configure(socket, self.mark, self.called.clone())
+    }
+
+    fn configure(
+        socket: UdpSocket,
+        mark: Option<u32>,
+        called: SourceAddresses,
+    ) -> io::Result<Self> {
+        let is_ipv6 = socket.local_addr()?.is_ipv6();
         let state = UdpSocketState::new(UdpSockRef::from(&socket))?;
         // Allow fragmentation, as the kernel's WireGuard does. Otherwise routers drop oversized
         // packets, and the resulting ICMP errors are often dropped too.
@@ -88,7 +123,7 @@ impl Socket {
         if set_socket_send_buffer_size_force(&socket, BUFFER_BYTES).is_err() {
             let _ = set_socket_send_buffer_size(&socket, BUFFER_BYTES);
         }
-        Ok(Self { socket, state, is_ipv6, mark, called })
+        Ok(Self { socket, state, is_ipv6, mark, called, is_urgent: AtomicBool::default() })
     }
 
     pub fn port(&self) -> u16 {
@@ -104,7 +139,7 @@ impl Socket {
 
     /// Sends equal-sized datagrams; the last may be shorter.
     pub fn send(&self, to: SocketAddr, bytes: &[u8], segment_size: usize) -> io::Result<()> {
-        let source = self.called.table().source(bytes, to, self.mark);
+        let source = self.called.source(bytes, to, self.mark);
         let destination = if self.is_ipv6 { mapped(to).into() } else { to };
         // A single datagram needs no GSO, which some paths do not support.
         let segment_size = (bytes.len() > segment_size).then_some(segment_size);
@@ -115,7 +150,7 @@ impl Socket {
             Err(error) if source.is_some() && error.kind() != ErrorKind::WouldBlock => {
                 transmit.src_ip = None;
                 self.transmit(&transmit)?;
-                self.called.table().forget_address(bytes, to);
+                self.called.forget_address(bytes, to);
                 Ok(())
             }
             sent => sent,
@@ -142,11 +177,10 @@ impl Socket {
         if datagrams.len() < 2 || !self.is_ipv6 {
             return None;
         }
-        let mut table = self.called.table();
-        let mut sources = datagrams.iter().map(|(to, bytes)| table.source(bytes, *to, self.mark));
+        let mut sources =
+            datagrams.iter().map(|(to, bytes)| self.called.source(bytes, *to, self.mark));
         let source = sources.next()??;
         let count = 1 + sources.take_while(|next| *next == Some(source)).count();
-        drop(table);
 
         let leading = datagrams.iter().take(count);
         let slices: Vec<_> = leading.clone().map(|(_, bytes)| [IoSlice::new(bytes)]).collect();
@@ -173,7 +207,9 @@ impl Socket {
     fn transmit(&self, transmit: &Transmit) -> io::Result<()> {
         let send = || self.state.try_send(UdpSockRef::from(&self.socket), transmit);
         match send() {
-            Err(error) if error.kind() == ErrorKind::WouldBlock => {
+            Err(error)
+                if error.kind() == ErrorKind::WouldBlock && !self.is_urgent.load(Relaxed) =>
+            {
                 wait(&self.socket, PollFlags::OUT, None, Some(SEND_TIMEOUT));
                 send()
             }
@@ -204,14 +240,13 @@ impl Socket {
                 Err(error) => return Err(error),
             }
         };
-        let mut calls = self.called.table();
         for (n, read) in found.iter().take(count).enumerate() {
             let from = SocketAddr::new(read.addr.ip().to_canonical(), read.addr.port());
             let start = n * READ_BYTES;
             let range = start..start + read.len.min(READ_BYTES);
             let packet = inbox.bytes.in_bounds(range.clone());
             if let (Some(to), Some(interface)) = (read.dst_ip, read.interface_index) {
-                calls.add(from, packet, to.to_canonical(), interface);
+                self.called.add(from, packet, to.to_canonical(), interface);
             }
             let segment_size = read.stride.max(1);
             inbox.arrivals.push(Arrival {
@@ -222,6 +257,21 @@ impl Socket {
         }
         Ok(true)
     }
+}
+
+fn open(at: SocketAddr, mark: Option<u32>, is_shared: bool) -> io::Result<UdpSocket> {
+    let socket = socket2::Socket::new(Domain::for_address(at), Type::DGRAM, None)?;
+    if at.is_ipv6() {
+        socket.set_only_v6(false)?;
+    }
+    if let Some(mark) = mark {
+        socket.set_mark(mark)?;
+    }
+    if is_shared {
+        set_socket_reuseport(&socket, true)?;
+    }
+    socket.bind(&at.into())?;
+    Ok(socket.into())
 }
 
 /// The address as a dual-stack socket takes it.
@@ -281,6 +331,32 @@ mod tests {
     }
 
     #[test]
+    fn a_peer_keeps_its_worker_and_a_relay_its_socket() {
+        let workers = Workers::new(3);
+        let first = Socket::bind(0, None, SourceAddresses::default()).unwrap();
+        let further = first.share_port(workers);
+        let sockets: Vec<_> = [&first].into_iter().chain(&further).map(|it| &it.socket).collect();
+        let second_daemon = Socket::bind(first.port(), None, SourceAddresses::default());
+        assert_eq!(second_daemon.err().map(|error| error.kind()), Some(ErrorKind::AddrInUse));
+
+        let sender = peer(SocketAddr::from(([127, 0, 0, 1], first.port())));
+        let receiver_of = |kind: [u8; 4], index: u32| {
+            sender.send(&[kind, index.to_le_bytes()].concat()).unwrap();
+            cvlan_testkit::until_blocking("the datagram", || {
+                sockets.iter().position(|it| it.recv(&mut [0; 8]).is_ok()).ok_or(String::new())
+            })
+        };
+        let indices = (0..100).map(|n: u32| n.wrapping_mul(0x9e37_79b9));
+        for peer in 0..6 {
+            for index in indices.clone().filter(|index| workers.steers_to(peer, *index)) {
+                assert_eq!(receiver_of([4, 0, 0, 0], index), peer as usize % 3, "{index}");
+            }
+        }
+        let relayed = indices.map(|index| receiver_of([4, 1, 2, 3], index));
+        assert_eq!(std::collections::BTreeSet::from_iter(relayed).len(), 1);
+    }
+
+    #[test]
     fn datagrams_are_sent_and_received_in_batches() {
         let [a, b] = [(); 2].map(|()| Socket::bind(0, None, SourceAddresses::default()).unwrap());
         let to = SocketAddr::from(([127, 0, 0, 1], b.port()));
@@ -310,7 +386,7 @@ mod tests {
         let mut batch: Vec<(SocketAddr, &[u8])> = Vec::new();
         for peer in &peers {
             let to = peer.local_addr().unwrap();
-            socket.called.table().add(to, &[4], peer.peer_addr().unwrap().ip(), 1);
+            socket.called.add(to, &[4], peer.peer_addr().unwrap().ip(), 1);
             batch.extend([&[1_u8][..], &[2], &oversized, &[3]].map(|bytes| (to, bytes)));
         }
         assert_eq!(socket.send_each(&batch), peers.len());
@@ -324,7 +400,7 @@ mod tests {
         let socket = Socket::bind(0, None, SourceAddresses::default()).unwrap();
         let peer = peer(SocketAddr::from(([127, 0, 0, 1], socket.port())));
         let (to, gone) = (peer.local_addr().unwrap(), IpAddr::from([192, 0, 2, 1]));
-        socket.called.table().add(to, &[4], gone, 1);
+        socket.called.add(to, &[4], gone, 1);
         socket
             .called
             .set_hub_endpoints(&HubEndpoints { addresses: vec![gone], ..HubEndpoints::default() });

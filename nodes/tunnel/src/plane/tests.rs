@@ -24,6 +24,7 @@ fn start_plane(name: &str) -> RunningPlane {
         output: Output::Switch(Box::new(|_| Verdict::Forward), Box::new(|_, _| ())),
         transport: None,
         offloads: Offloads::default(),
+        workers: Workers::new(4),
         name: format!("{name}{}", std::process::id()),
     })
     .unwrap()

@@ -150,8 +150,18 @@ mod tests {
             let output = Output::Switch(Box::new(|_| Verdict::Drop), Box::new(|_, _| ()));
             let (transport, offloads, mtu) = (None, Offloads::default(), 1_420);
             let private_key = [n; 32];
-            Plane::start(Start { private_key, mtu, socket, output, transport, offloads, name })
-                .unwrap()
+            let workers = Workers::new(4);
+            Plane::start(Start {
+                private_key,
+                mtu,
+                socket,
+                output,
+                transport,
+                offloads,
+                workers,
+                name,
+            })
+            .unwrap()
         };
         let planes = [start(1), start(2)];
         for (n, own, other) in [(2, &planes[0], &planes[1]), (1, &planes[1], &planes[0])] {

@@ -84,7 +84,7 @@ async fn execute(cli: Cli) -> Result<ExitCode> {
             vpp.wait_for_uplink().await;
             run(&settings, vpp).await
         }
-        None => run(&settings, Software { resolvers: settings.resolvers() }).await,
+        None => run(&settings, Software::new(settings.resolvers(), settings.workers)).await,
     };
     Ok(match exit? {
         Exit::Requested => ExitCode::SUCCESS,

@@ -280,7 +280,7 @@ async fn set_up() -> (impl GatewayPlane, Device, UdpSocket) {
     let resolver = UdpSocket::bind((std::net::Ipv4Addr::LOCALHOST, 0)).await.unwrap();
     let resolvers = Resolvers::new(Source::At(resolver.local_addr().unwrap()));
     let (key, port) = ([1; 32], free_port());
-    let mut hub = Software { resolvers }.gateway(key, port);
+    let mut hub = Software::new(resolvers, cvlan_tunnel::Workers::ONE).gateway(key, port);
     let peer = Peer {
         public_key: public([2; 32]),
         addresses: vec!["10.9.0.9".parse().unwrap()],

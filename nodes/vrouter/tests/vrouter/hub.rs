@@ -3,7 +3,7 @@
 use crate::devices::{Device, GATEWAY, LAN, free_port, loopback, ping, public, source};
 use crate::process::{subnet_router, uses_exit};
 use cvlan_testkit::until;
-use cvlan_tunnel::{Config, Patch, Peer};
+use cvlan_tunnel::{Config, Patch, Peer, Workers};
 use cvlan_vrouter::data_plane::VRouterPlane;
 use cvlan_vrouter::gateway_plane::GatewayPlane;
 use cvlan_vrouter::icmp::echo_reply;
@@ -26,7 +26,8 @@ fn config(peers: Vec<Peer>) -> Config {
 }
 
 async fn gateway(key: [u8; 32], port: u16, peers: Vec<Peer>) -> SoftwareGateway {
-    let (mut gateway, config) = (Software::default().gateway(key, port), config(peers));
+    let software = Software::new(Default::default(), Workers::new(4));
+    let (mut gateway, config) = (software.gateway(key, port), config(peers));
     // The previous gateway may hold the port for a moment.
     let configure = async || gateway.configure(&config).await.map_err(|error| error.to_string());
     until("the gateway has its port", configure).await;

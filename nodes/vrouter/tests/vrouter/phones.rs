@@ -149,7 +149,7 @@ fn gateway(netns: &Netns, dir: &Path, args: &[&str]) -> Running {
 
 pub fn gateway_at(endpoint: &str, netns: &Netns, dir: &Path, args: &[&str]) -> Running {
     let mut command = netns.command(env!("CARGO_BIN_EXE_vrouterd"));
-    command.args(["--endpoint", endpoint]).stdin(Stdio::null());
+    command.args(["--endpoint", endpoint, "--workers", "4"]).stdin(Stdio::null());
     command.arg("--state-dir").arg(dir.join("gateway"));
     command.arg("--socket").arg(dir.join("socket"));
     command.args(args);

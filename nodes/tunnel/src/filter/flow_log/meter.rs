@@ -27,7 +27,7 @@ pub(in crate::filter) struct Meter {
 
 #[derive(Default)]
 struct Accounts {
-    /// By the index of a slot of the verdict cache.
+    /// By the number of a slot of the verdict cache.
     slots: FastMap<usize, (Account, SlotReading)>,
     /// Later fragments have no ports, so they count like their first fragment. The newest is first.
     datagrams: VecDeque<(Key, Account)>,
