@@ -17,6 +17,16 @@ case $name in
     measured=(cvlan-machine)
     supporting=(cvlan-lab cvlan-api)
     ;;
+  # The programs work off a backlog.
+  cores | tunnel_cores*)
+    measured=(cvlan-machine)
+    supporting=(cvlan-lab cvlan-api)
+    if [ "$name" = cores ]; then
+      measured+=(vrouterd)
+      only=(--only=tunnel_cores{,_send,_small,_send_small} --only=gateway_cores{,_small})
+    fi
+    only+=(--rounds=5)
+    ;;
   # Their packets are encrypted before the measurement.
   gateways | gateway_*)
     measured=(vrouterd)

@@ -51,7 +51,7 @@ pub(super) fn hub(bench: &Bench) -> anyhow::Result<Sample> {
 }
 
 /// Creates a namespace whose bridge `br0` has the address [`HUB`].
-fn bridge() -> anyhow::Result<Namespace> {
+pub(super) fn bridge() -> anyhow::Result<Namespace> {
     let hub = Namespace::new()?;
     for command in ["link set lo up", "link add br0 type bridge", "link set br0 up"] {
         hub.ip(command)?;
@@ -60,6 +60,17 @@ fn bridge() -> anyhow::Result<Namespace> {
     hub.ip("link set br0 address 02:00:00:00:00:01")?;
     hub.ip(&format!("address add {HUB}/24 dev br0"))?;
     Ok(hub)
+}
+
+/// Creates a namespace on that bridge, whose interface `up0` has the address 198.18.0.`n`.
+pub(super) fn plug(hub: &Namespace, n: u8) -> anyhow::Result<Namespace> {
+    let at = Namespace::new()?;
+    at.ip(&format!("link add up0 type veth peer name to{n} netns {}", hub.holder.0.id()))?;
+    hub.ip(&format!("link set to{n} master br0 up"))?;
+    at.ip(&format!("address add 198.18.0.{n}/24 dev up0"))?;
+    at.ip("link set up0 up")?;
+    at.ip("link set lo up")?;
+    Ok(at)
 }
 
 /// A WireGuard key pair.
@@ -257,12 +268,7 @@ impl Phone {
         let node = json!({"cvlan": "net", "name": format!("p{n}"), "wgPublicKey": key.public});
         let address = hub.run_inside(|| network.add_nodes(&[node]))?.pop().context("no node")?;
 
-        let at = Arc::new(Namespace::new()?);
-        let hub_pid = hub.holder.0.id();
-        at.ip(&format!("link add up0 type veth peer name to{n} netns {hub_pid}"))?;
-        hub.ip(&format!("link set to{n} master br0 up"))?;
-        at.ip(&format!("address add 198.18.0.{n}/24 dev up0"))?;
-        at.ip("link set up0 up")?;
+        let at = Arc::new(plug(hub, n)?);
         let device = WireGuard::start(at, dir, n)?;
         device.at.ip(&format!("address add {address}/8 dev {}", device.name))?;
         Ok(Self { device, key, address: address.to_string() })

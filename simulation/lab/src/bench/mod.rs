@@ -10,6 +10,7 @@
 
 mod agents;
 mod apps;
+mod backlog;
 mod cluster;
 mod dns;
 mod dns_flood;
@@ -39,6 +40,7 @@ mod ssh;
 mod store;
 mod tailscale;
 mod tunnel;
+mod tunnel_cores;
 mod userspace;
 mod wire;
 mod write;
@@ -272,6 +274,8 @@ pub const FIGURES: &[Figure] = &[
         gateways::software,
     ),
     beside("gateway_vpp", "packets/cpu-s", Some("gateway_software"), None, gateways::vpp),
+    beside("gateway_cores", "Mbit/s", None, None, gateways::cores::large),
+    beside("gateway_cores_small", "packets/s", None, None, gateways::cores::small),
     beside("vpp_rules", "ms", None, None, gateways::rule_change),
     beside("tunnel", "Mbit/s", None, None, tunnel::one_stream),
     beside("tunnel_singly", "Mbit/s", None, None, tunnel::without_gso),
@@ -280,6 +284,10 @@ pub const FIGURES: &[Figure] = &[
     beside("tunnel_rules", "%", None, None, tunnel::rules),
     beside("tunnel_flows", "%", None, None, tunnel::flow_logs),
     beside("tunnel_lock", "%", None, None, tunnel::lock),
+    beside("tunnel_cores", "Mbit/s", None, None, tunnel_cores::receive_large),
+    beside("tunnel_cores_send", "Mbit/s", None, None, tunnel_cores::send_large),
+    beside("tunnel_cores_small", "packets/s", None, None, tunnel_cores::receive_small),
+    beside("tunnel_cores_send_small", "packets/s", None, None, tunnel_cores::send_small),
     beside("dns", "us", None, None, dns::latency),
     beside("dns_flood", "us", None, None, dns_flood::flood),
     beside("dns_streams", "ms", None, None, machines::record::<10_000>),

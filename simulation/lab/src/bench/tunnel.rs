@@ -89,6 +89,36 @@ fn relative_throughput(
     Ok(Sample::new(100.0 * with / without, keys))
 }
 
+/// A policy whose last rule allows the measured traffic.
+pub(super) fn rules_that_allow_all() -> Value {
+    let rule = |n: u16| {
+        let (name, ports) = (format!("r{n}"), [format!("tcp/{}", 1 + n)]);
+        json!({"name": name, "allow": ports, "from": ["any"], "to": ["any"]})
+    };
+    let all = json!({"name": "all", "allow": ["all"], "from": ["any"], "to": ["any"]});
+    let rules: Vec<Value> = (0..RULES).map(rule).chain([all]).collect();
+    json!({ "rules": rules })
+}
+
+/// Changes a resource of the tenant, at the controller in this namespace.
+pub(super) fn configure(
+    at: &Namespace,
+    controller: &Controller,
+    method: &str,
+    resource: &str,
+    body: &Value,
+) -> anyhow::Result<()> {
+    let body = body.to_string();
+    at.run_inside(|| {
+        on_one_thread(async {
+            let target = controller.target()?;
+            let bearer = controller.login(&target).await?;
+            let path = format!("/api/v1/tenants/acme/{resource}");
+            target.once(method, &path, &headers(&bearer), body.as_bytes()).await.map(drop)
+        })
+    })
+}
+
 /// Two machines with a direct path.
 struct Machines {
     ends: [Arc<Namespace>; 2],
@@ -139,13 +169,7 @@ impl Machines {
 
     /// Gives the tenant access rules of its own, and waits until both machines have them.
     fn set_rules(&self) -> anyhow::Result<()> {
-        let rule = |n: u16| {
-            let (name, ports) = (format!("r{n}"), [format!("tcp/{}", 1 + n)]);
-            json!({"name": name, "allow": ports, "from": ["any"], "to": ["any"]})
-        };
-        let all = json!({"name": "all", "allow": ["all"], "from": ["any"], "to": ["any"]});
-        let rules: Vec<Value> = (0..RULES).map(rule).chain([all]).collect();
-        self.configure("PUT", "policy", &json!({ "rules": rules }), "/rules/0")
+        self.configure("PUT", "policy", &rules_that_allow_all(), "/rules/0")
     }
 
     fn enable_flow_logs(&self) -> anyhow::Result<()> {
@@ -183,15 +207,7 @@ impl Machines {
         body: &Value,
         field: &str,
     ) -> anyhow::Result<()> {
-        let body = body.to_string();
-        self.ends[0].run_inside(|| {
-            on_one_thread(async {
-                let target = self.controller.target()?;
-                let bearer = self.controller.login(&target).await?;
-                let path = format!("/api/v1/tenants/acme/{resource}");
-                target.once(method, &path, &headers(&bearer), body.as_bytes()).await
-            })
-        })?;
+        configure(&self.ends[0], &self.controller, method, resource, body)?;
         for machine in &self.machines {
             machine.until(field, |status| status.pointer(field).is_some())?;
         }

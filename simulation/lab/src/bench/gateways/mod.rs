@@ -5,6 +5,7 @@
 //! ```
 //! docs/benchmarks.md has the method.
 
+pub(super) mod cores;
 mod device;
 mod generator;
 mod socket;
@@ -12,6 +13,7 @@ mod subject;
 mod uplink;
 mod workload;
 
+use super::backlog::{LARGE_BYTES, SMALL_BYTES};
 use super::{Bench, Sample};
 use device::OVERHEAD_BYTES;
 use generator::TrafficGenerator;
@@ -21,9 +23,6 @@ use subject::{Forwarder, Subject, pin_thread};
 use uplink::{GENERATOR_CORE, Uplink};
 use workload::{DEVICES, flows};
 
-/// The lengths of the inner IP packets.
-const SMALL_BYTES: usize = 200;
-const LARGE_BYTES: usize = 1_400;
 /// Packets that are encrypted at a time, while the clocks are stopped.
 const FLOOD_PACKETS: usize = 100_000;
 /// The light load is one packet in each interval.
@@ -74,7 +73,7 @@ fn with_gateway<T: Send>(
         let (mut subject, mut generator) =
             Subject::start(forwarder, &uplink, &dir.path().canonicalize()?)?;
         pin_thread(GENERATOR_CORE)?;
-        if forwarder != Forwarder::WireGuardGo {
+        if matches!(forwarder, Forwarder::Software | Forwarder::Vpp) {
             subject.open_port(FIRST_PORT)?;
             generator.connect(2)?;
             generator.wait_for_port(FIRST_PORT)?;

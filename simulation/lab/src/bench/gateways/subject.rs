@@ -7,7 +7,7 @@ use super::uplink::{GATEWAY_ADDRESS, GATEWAY_CORE, Uplink};
 use super::workload::{DEVICES, node, policy};
 use crate::bench::hub::{Network, WireGuard};
 use anyhow::Context;
-use cvlan_testkit::RealVpp;
+use cvlan_testkit::{Process, RealVpp};
 use rustix::thread::{CpuSet, sched_setaffinity};
 use std::path::Path;
 use std::time::Duration;
@@ -16,6 +16,8 @@ use std::time::Duration;
 pub(super) enum Forwarder {
     /// With kernel forwarding, and without rules.
     WireGuardGo,
+    /// The same, with a thread for each core.
+    WireGuardGoOnAllCores,
     Software,
     Vpp,
 }
@@ -39,11 +41,16 @@ impl Subject {
         let mut subject = Self::default();
         match forwarder {
             Forwarder::Vpp => subject.vpp = Some(uplink.attach_vpp(dir)?),
-            Forwarder::Software | Forwarder::WireGuardGo => uplink.attach_kernel()?,
+            _ => uplink.attach_kernel()?,
         }
         let mut devices = (0..DEVICES).map(Device::new).collect::<anyhow::Result<Vec<_>>>()?;
         let gateway_key = match forwarder {
-            Forwarder::WireGuardGo => subject.start_wireguard(uplink, dir, &devices)?,
+            Forwarder::WireGuardGo => {
+                // Go counts its cores at the start.
+                pin_thread(GATEWAY_CORE)?;
+                subject.start_wireguard(uplink, dir, &devices)?
+            }
+            Forwarder::WireGuardGoOnAllCores => subject.start_wireguard(uplink, dir, &devices)?,
             Forwarder::Software | Forwarder::Vpp => {
                 subject.start_vrouter(uplink, dir, &mut devices)?
             }
@@ -60,8 +67,6 @@ impl Subject {
         dir: &Path,
         devices: &[Device],
     ) -> anyhow::Result<String> {
-        // Go counts its cores at the start.
-        pin_thread(GATEWAY_CORE)?;
         let wireguard = self.wireguard.insert(WireGuard::start(uplink.host.clone(), dir, 1)?);
         uplink.host.ip(&format!("link set {} txqueuelen {WINDOW}", wireguard.name))?;
         wireguard.serve(devices.iter().map(|device| (device.public_key(), device.address)))
@@ -95,6 +100,17 @@ impl Subject {
     pub fn confine(&mut self, uplink: &Uplink) -> anyhow::Result<()> {
         self.napi_thread = Some(uplink.start_napi_thread()?);
         self.network.iter().try_for_each(|network| uplink.pin(network.vrouterd.0.id()))
+    }
+
+    /// Turns flow logs on, or makes wireguard-go's queue hold this many packets. Returns the process that forwards.
+    pub fn prepare_for_backlog(&self, uplink: &Uplink, packets: usize) -> anyhow::Result<&Process> {
+        if let Some(wireguard) = &self.wireguard {
+            uplink.host.ip(&format!("link set {} txqueuelen {packets}", wireguard.name))?;
+            return Ok(&wireguard.process);
+        }
+        let network = self.network.as_ref().context("there is no gateway")?;
+        network.request("PATCH", "cvlans/net", &serde_json::json!({"flowLogs": "on"}))?;
+        Ok(&network.vrouterd)
     }
 
     /// The user and system time of all its threads so far, including polling.

@@ -234,13 +234,17 @@ fn add_standalone_relay(controller: &Controller) -> anyhow::Result<Process> {
 }
 
 fn thread_cpu(process: &Process, name: &str) -> anyhow::Result<Duration> {
+    let mut times = Vec::new();
     for thread in std::fs::read_dir(format!("/proc/{}/task", process.0.id()))? {
         let thread = thread?.path();
         let read = |file| std::fs::read_to_string(thread.join(file));
         if read("comm").is_ok_and(|comm| comm.trim() == name) {
             let nanos = read("schedstat")?.split(' ').next().unwrap_or_default().parse()?;
-            return Ok(Duration::from_nanos(nanos));
+            times.push(Duration::from_nanos(nanos));
         }
     }
-    bail!("the process has no thread {name}")
+    if times.is_empty() {
+        bail!("the process has no thread {name}");
+    }
+    Ok(times.into_iter().sum())
 }
