@@ -15,8 +15,10 @@ const RENAMED: &str = "byron@x.org+it bob@x.org+it";
 fn renamed() -> World {
     let mut w = given();
     w.ok(create_in(tenant(1), 1, json!({"roles": ["member=it"]})));
-    let request = from_value(json!({"name": "it", "source": "p1:it"})).unwrap();
+    let request = from_value(json!({"name": "it"})).unwrap();
     w.ok(Command::Group(GroupCommand::Create { tenant: tenant(1), id: IT, request }));
+    let request = from_value(json!({"source": "p1:it"})).unwrap();
+    w.ok(Command::Group(GroupCommand::Update { tenant: tenant(1), id: IT, request }));
     synced(&mut w, "ada@x.org+it bob@x.org+it", None);
     w.ok(login(1, "a", "ada@x.org", Some(&["it"])));
     synced(&mut w, RENAMED, Some(1));
