@@ -2,7 +2,7 @@
 import assert from "node:assert/strict";
 import { statSync } from "node:fs";
 import { fileURLToPath } from "node:url";
-import { appJoin, companyCreate, departmentsCreate, PASSWORD } from "./company.mjs";
+import { companyCreate, departmentsCreate, PASSWORD } from "./company.mjs";
 import { flowsReport, WORKDAY } from "./flows.mjs";
 import { api, controller, logIn, page, settled, step } from "./stage.mjs";
 
@@ -17,22 +17,21 @@ async function pictureSave(name, clip) {
 
 step("the list of machines is saved", async () => {
   await companyCreate();
-  await api("PATCH", "/tenants/main/cvlans/office", { approval: "users" });
-  await appJoin({ owner: "carla.diaz", hostname: "carlas-macbook", os: "macOS" });
 
   await page.emulateMedia({ colorScheme: "light" });
-  await page.setViewportSize({ width: 1300, height: 842 });
+  await page.setViewportSize({ width: 1300, height: 700 });
   await page.goto(`${controller.url}#/main`);
   await logIn(page, "ann.lee", PASSWORD, "main");
   await page.getByRole("banner").getByText("Live", { exact: true }).waitFor();
-  await page.getByText("7 of 8 online, 1 inactive").waitFor();
+  await page.getByText("7 of 7 online").waitFor();
+  await page.getByRole("region", { name: "Verdict" }).getByText("all right").waitFor();
   await pictureSave("web-ui");
 });
 
 step("the Traffic page is saved", async () => {
   await api("PATCH", "/tenants/main/cvlans/office", { flowLogs: "on" });
   await flowsReport(WORKDAY);
-  await page.setViewportSize({ width: 1300, height: 760 });
+  await page.setViewportSize({ width: 1300, height: 860 });
   await page.goto(`${controller.url}#/main/~traffic?by=node`);
   await page.getByRole("table", { name: "Flows" }).waitFor();
   await page.getByRole("heading", { name: "Over time" }).evaluate((heading) => heading.scrollIntoView());

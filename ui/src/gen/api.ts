@@ -134,6 +134,8 @@ import type { PolicyMatch } from "./cvlan/v1/policy";
 import type { Chain } from "./cvlan/v1/policy";
 import type { ChainLink } from "./cvlan/v1/policy";
 import type { PolicyReachList } from "./cvlan/v1/policy";
+import type { PolicyUserReachList } from "./cvlan/v1/policy";
+import type { PolicyUserReach } from "./cvlan/v1/policy";
 import type { PolicyExternalReach } from "./cvlan/v1/policy";
 import type { PolicyReach } from "./cvlan/v1/policy";
 import type { PolicyCheck } from "./cvlan/v1/policy";
@@ -413,6 +415,8 @@ export const POLICY_TEST: PolicyTest = { from: [], to: [], ports: [], expect: ""
 export const POLICY_TEST_RESULT: PolicyTestResult = { holds: false, detail: "" };
 export const POLICY_UNMATCHED: PolicyUnmatched = { field: "", selector: "", cause: "", published: [] };
 export const POLICY_USAGE: PolicyUsage = { rules: [] };
+export const POLICY_USER_REACH: PolicyUserReach = { id: "", name: "", displayName: "", open: "", machines: [], newMachine: false };
+export const POLICY_USER_REACH_LIST: PolicyUserReachList = { items: [] };
 export const POLICY_WARNING: PolicyWarning = { detail: "", idle: false, unmatched: [] };
 export const POSTGRES_VIEW: PostgresView = { url: "", up: false, writer: false, checkpoint: "", rebuilds: "0", error: "" };
 export const PROVIDER: Provider = { id: "", tenantId: "", name: "", issuer: "", clientId: "", webUrl: "", caCertificate: "", scopes: [], subjectClaim: "", nameClaim: "", groupsClaim: "", requiredClaims: [], allowedGroups: [], roles: [], defaultRole: "", lifetimeDays: 0, maxAgeSeconds: 0, allowsPrivateAddresses: false, redirectUri: "", users: 0, revision: "0", scimUrl: "" };
@@ -712,7 +716,7 @@ export const accountTotpSecretCreate: Operation<object, never, TotpSecret> =
 export const openapiGet: Operation<object, never, unknown> =
   { method: "GET", path: "/openapi.json" };
 
-/** Lists the access that offboarding missed or would miss. */
+/** Reports whether the network is all right, and what needs attention. */
 export const statusGet: Operation<{ tenant?: string }, never, StatusReport> =
   { method: "GET", path: "/status", defaults: STATUS_REPORT, itemDefaults: STATUS_ITEM };
 
@@ -1025,7 +1029,7 @@ export const policyGraphGet: Operation<{ tenant: string; from?: string; to?: str
   { method: "GET", path: "/tenants/{tenant}/policy/graph", defaults: POLICY_GRAPH };
 
 /** Sums the access that a draft policy would add and remove. */
-export const policyGraphPreview: Operation<{ tenant: string; from?: string; to?: string; port?: string; rule?: string; by?: "tag" | "group" | "user" | "node" }, PolicySetRequest, PolicyGraph> =
+export const policyGraphPreview: Operation<{ tenant: string; from?: string; to?: string; port?: string; rule?: string; by?: "tag" | "group" | "user" | "node"; allUsers?: boolean }, PolicySetRequest, PolicyGraph> =
   { method: "POST", path: "/tenants/{tenant}/policy/graph/preview", defaults: POLICY_GRAPH };
 
 /** Reports the access that a draft policy would add and remove. */
@@ -1045,7 +1049,7 @@ export const policyUsageGet: Operation<{ tenant: string; since?: string; until?:
   { method: "GET", path: "/tenants/{tenant}/policy/usage", defaults: POLICY_USAGE };
 
 /** Lists the destinations of a source, or the sources of a destination. */
-export const policyWho: Operation<{ tenant: string; limit?: number | string; cursor?: string; from?: string; to?: string; port?: string; ssh?: string; asApproved?: boolean }, never, PolicyReachList> =
+export const policyWho: Operation<{ tenant: string; limit?: number | string; cursor?: string; from?: string; to?: string; port?: string; ssh?: string; asApproved?: boolean; by?: "node" | "user" }, never, PolicyReachList> =
   { method: "GET", path: "/tenants/{tenant}/policy/who", defaults: POLICY_REACH_LIST, itemDefaults: POLICY_REACH };
 
 /** Lists a tenant's identity providers. */

@@ -265,9 +265,14 @@ const COLUMNS: readonly Column[] = [
   { name: "seen", label: "Last seen", width: "w-26 text-right", sort: "seen" },
 ];
 
-/** The non-empty columns that fit. */
-const columnsOf = (width: number, empty: readonly ColumnName[]): ColumnName[] =>
-  COLUMNS.filter(({ from = 0, name }) => width >= from && !empty.includes(name)).map(({ name }) => name);
+const NETWORK_WIDTH_PX = 96;
+
+/** The non-empty columns that fit. Without the column Network, System fits earlier. */
+function columnsOf(width: number, empty: readonly ColumnName[]): ColumnName[] {
+  const freed = (name: ColumnName) => (name === "system" && empty.includes("network") ? NETWORK_WIDTH_PX : 0);
+  const fitting = COLUMNS.filter(({ from = 0, name }) => width + freed(name) >= from && !empty.includes(name));
+  return fitting.map(({ name }) => name);
+}
 
 const HEAD = "sticky top-0 z-10 border-b bg-panel px-2.5 text-left font-normal";
 
