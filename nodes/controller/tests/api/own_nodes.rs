@@ -392,3 +392,50 @@ async fn a_repeated_request_for_a_new_file_gets_the_same_file() {
         assert_eq!(replaced["file"]["afterKey"], first["file"]["afterKey"]);
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_review_of_a_leaver_names_the_machines_of_a_known_password() {
+    let controller = Controller::new().await;
+    let admin = controller.admin().await;
+    admin.acme().await;
+    admin.patch("/tenants/acme/cvlans/prod", json!({"selfService": true})).await.expect(200);
+    add_basic_user(&admin, "ann").await;
+    let desk = json!({"name": "desk", "role": "helpdesk", "password": PASSWORD});
+    admin.post("/tenants/acme/users", desk).await.expect(201);
+    let desk = controller.session("acme", "desk", PASSWORD).await;
+
+    for (author, name) in [(&admin, "before"), (&desk, "during"), (&admin, "after")] {
+        author.post(&format!("{ANN}/password"), json!({"password": PASSWORD})).await.expect(204);
+        let ann = controller.session("acme", "ann", PASSWORD).await;
+        let machine = Machine::new(name);
+        let joined = ann.post("/me/join", join_request(&machine)).await.expect(200).json();
+        machine.register(&controller, joined["token"].as_str().unwrap()).await;
+    }
+
+    let review = admin.get("/tenants/acme/users/desk/consequences").await.expect(200).json();
+    let describe =
+        |it: &Value| json!([it["effect"], it["name"], it["createdBy"]["name"], it["remedy"]]);
+    let found = Vec::from_iter(review["items"].as_array().unwrap().iter().map(describe));
+    assert_eq!(found, [json!(["password_known", "during", "ann", ""])]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_graph_can_include_a_user_without_a_machine() {
+    let controller = Controller::new().await;
+    let admin = controller.admin().await;
+    admin.acme().await;
+    Machine::new("db").register(&controller, &admin.token(1).await).await;
+    add_basic_user(&admin, "ann").await;
+
+    let path = "/tenants/acme/policy/graph?from=user:ann&to=node:db";
+    assert_eq!(admin.get(path).await.expect(200).json()["edges"], json!([]));
+    let edges = &admin.get(&format!("{path}&allUsers=true")).await.expect(200).json()["edges"];
+    assert_eq!([&edges[0]["from"], &edges[0]["fromMachines"]], [&json!("user:ann"), &json!(0)]);
+    admin.get(&format!("{path}&allUsers=true&by=node")).await.problem(400, "query_invalid");
+
+    admin.patch(ANN, json!({"role": "member"})).await.expect(200);
+    let member = controller.session("acme", "ann", PASSWORD).await;
+    for query in ["graph?allUsers=true", "who?to=db&by=user"] {
+        member.get(&format!("/tenants/acme/policy/{query}")).await.problem(403, "forbidden");
+    }
+}
