@@ -13,6 +13,8 @@ use std::time::{Duration, Instant};
 pub(super) const SMALL_BYTES: usize = 200;
 pub(super) const LARGE_BYTES: usize = 1_400;
 pub(super) const PEERS: usize = 8;
+/// The longest queue that Linux allows for a TUN device.
+pub(super) const QUEUE_LENGTH: usize = 32_767;
 const BUFFER_BYTES: usize = 1_000_000_000;
 const POLL_INTERVAL: Duration = Duration::from_millis(3);
 /// A counter has settled when it has grown by less than [`NOISE_BYTES`] for this long.

@@ -6,7 +6,9 @@
 //! The server has access rules and flow logs. docs/benchmarks.md has the method.
 
 use super::agents::{Launch, Machine, Namespace, token};
-use super::backlog::{Counter, LARGE_BYTES, PEERS, Paused, SMALL_BYTES, Scaling, drain};
+use super::backlog::{
+    Counter, LARGE_BYTES, PEERS, Paused, QUEUE_LENGTH, SMALL_BYTES, Scaling, drain,
+};
 use super::hub::{HUB, WireGuard, bridge, generate_key, plug};
 use super::process::{Controller, START_TIMEOUT, wait};
 use super::tunnel::{configure, rules_that_allow_all};
@@ -25,8 +27,6 @@ const WIREGUARD_PORT: u16 = 51_999;
 const IP_UDP_BYTES: usize = 28;
 /// WireGuard's header and tag.
 const OVERHEAD_BYTES: usize = 32;
-/// The queue of each TUN device holds a whole backlog.
-const QUEUE_LENGTH: usize = 100_000;
 const REPLY_TIMEOUT: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Copy)]
@@ -35,13 +35,14 @@ struct Workload {
     packet_bytes: usize,
     /// Packets for each system call. Small packets are single on the link too.
     segments: usize,
+    /// One TUN queue must hold the writes of all peers.
     writes_per_peer: usize,
 }
 
 const LARGE: Workload =
     Workload { is_sending: false, packet_bytes: LARGE_BYTES, segments: 45, writes_per_peer: 500 };
 const SMALL: Workload =
-    Workload { is_sending: false, packet_bytes: SMALL_BYTES, segments: 1, writes_per_peer: 8_000 };
+    Workload { is_sending: false, packet_bytes: SMALL_BYTES, segments: 1, writes_per_peer: 4_000 };
 
 /// `tunnel_cores`: Mbit/s.
 pub(super) fn receive_large(bench: &Bench) -> anyhow::Result<Sample> {

@@ -7,8 +7,8 @@ use super::workload::{DEVICES, flows};
 use crate::bench::backlog::{Counter, LARGE_BYTES, PEERS, SMALL_BYTES, Scaling, drain};
 use crate::bench::{Bench, Sample};
 
-/// A backlog has this many packets. wireguard-go's TUN device must hold them all.
-const PACKETS: usize = 80_000;
+/// A backlog has this many packets.
+const PACKETS: usize = 64_000;
 
 /// `gateway_cores`: Mbit/s.
 pub(in crate::bench) fn large(bench: &Bench) -> anyhow::Result<Sample> {
@@ -27,7 +27,7 @@ fn compare(bench: &Bench, packet_bytes: usize, unit: f64) -> anyhow::Result<Samp
             let flows: Vec<_> = flows().into_iter().take(PEERS).collect();
             generator.connect(DEVICES)?;
             flows.iter().try_for_each(|flow| generator.verify(*flow, packet_bytes))?;
-            let process = subject.prepare_for_backlog(uplink, PACKETS)?;
+            let process = subject.prepare_for_backlog(uplink)?;
             let output = Counter::Sent(&uplink.host, &uplink.name);
             let bytes = PACKETS * (OVERHEAD_BYTES + packet_bytes.next_multiple_of(16));
             Scaling::measure(|cores| {

@@ -5,6 +5,7 @@ use super::generator::TrafficGenerator;
 use super::socket::{PacketSocket, WINDOW};
 use super::uplink::{GATEWAY_ADDRESS, GATEWAY_CORE, Uplink};
 use super::workload::{DEVICES, node, policy};
+use crate::bench::backlog::QUEUE_LENGTH;
 use crate::bench::hub::{Network, WireGuard};
 use anyhow::Context;
 use cvlan_testkit::{Process, RealVpp};
@@ -102,10 +103,10 @@ impl Subject {
         self.network.iter().try_for_each(|network| uplink.pin(network.vrouterd.0.id()))
     }
 
-    /// Turns flow logs on, or makes wireguard-go's queue hold this many packets. Returns the process that forwards.
-    pub fn prepare_for_backlog(&self, uplink: &Uplink, packets: usize) -> anyhow::Result<&Process> {
+    /// Turns flow logs on, or lengthens wireguard-go's queue. Returns the process that forwards.
+    pub fn prepare_for_backlog(&self, uplink: &Uplink) -> anyhow::Result<&Process> {
         if let Some(wireguard) = &self.wireguard {
-            uplink.host.ip(&format!("link set {} txqueuelen {packets}", wireguard.name))?;
+            uplink.host.ip(&format!("link set {} txqueuelen {QUEUE_LENGTH}", wireguard.name))?;
             return Ok(&wireguard.process);
         }
         let network = self.network.as_ref().context("there is no gateway")?;
