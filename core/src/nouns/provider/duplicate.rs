@@ -4,7 +4,7 @@ use super::account::{Membership, membership_fact, provider_unknown, user_fact};
 use super::disabling::{enable_unrevoked, lift};
 use super::profile::assign_name;
 use super::provisioning::is_prepared;
-use super::standing::{RoleWriter, has_logged_in};
+use super::standing::{Memberships, RoleWriter, has_logged_in};
 use crate::event::{Fact, LEVEL_12};
 use crate::rejection::{Rejection, level_needed};
 use crate::state::ledger::Source;
@@ -35,6 +35,9 @@ fn check_replaceable<'u>(
         _ if is_suspended => "the directory lists the first as suspended",
         _ if has_logged_in(duplicate) => "the second has logged in",
         _ if duplicate.disabled => "the second is disabled",
+        _ if Memberships::new(state, provider).excludes(provider, duplicate.id) => {
+            "the second is in none of the provider's allowed groups"
+        }
         _ if is_prepared(state, provider, duplicate) => {
             "the second has a node, a group, a rule or a role from an administrator"
         }

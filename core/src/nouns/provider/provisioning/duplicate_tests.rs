@@ -11,10 +11,14 @@ use serde_json::{from_value, json};
 
 const RENAMED: &str = "byron@x.org+it bob@x.org+it";
 
-/// Ada has logged in. A sync has then listed her as Byron.
 fn renamed() -> World {
+    renamed_at(json!({"roles": ["member=it"]}))
+}
+
+/// Ada has logged in. A sync has then listed her as Byron.
+fn renamed_at(provider: serde_json::Value) -> World {
     let mut w = given();
-    w.ok(create_in(tenant(1), 1, json!({"roles": ["member=it"]})));
+    w.ok(create_in(tenant(1), 1, provider));
     let request = from_value(json!({"name": "it"})).unwrap();
     w.ok(Command::Group(GroupCommand::Create { tenant: tenant(1), id: IT, request }));
     let request = from_value(json!({"source": "p1:it"})).unwrap();
@@ -84,6 +88,14 @@ fn only_an_unused_user_of_the_same_provider_is_replaced() {
 fn the_repair_does_not_undo_a_suspension() {
     let mut w = renamed();
     synced(&mut w, &format!("ada@x.org! {RENAMED}"), None);
+    assert!(!refusal(&mut w).contains("--replace"));
+    assert_eq!(w.code(replace(&w, "byron")), "link_invalid");
+}
+
+#[test]
+fn the_repair_admits_no_user_outside_the_allowed_groups() {
+    let mut w = renamed_at(json!({"allowedGroups": ["it"]}));
+    synced(&mut w, "byron@x.org bob@x.org+it", Some(1));
     assert!(!refusal(&mut w).contains("--replace"));
     assert_eq!(w.code(replace(&w, "byron")), "link_invalid");
 }
