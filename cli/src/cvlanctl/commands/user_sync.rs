@@ -101,11 +101,12 @@ impl UserSync {
             print_plan(global, &plan)?;
         }
         if let Some((former, change)) = replaced_user(&plan) {
+            let scope = t.map_or("--global".to_owned(), |tenant| format!("-t {tenant}"));
             print_message(&sanitize(&format!(
                 "warning: {0:?} matches no user, so the sync creates {1} and disables {former}. \
                  If both are the same person, correct the file: it needs the names that the \
                  provider sends at login, usually with their domain. If the address has changed, \
-                 sync, and then run `cvlanctl user link {former} --provider {2} --replace {1}`",
+                 sync, and then run `cvlanctl user link {former} --provider {2} --replace {1} {scope}`",
                 change.external_name, change.user, provider.name
             )));
         }

@@ -85,7 +85,7 @@ function FileForm({ tenant, providers, onClose }: ImportProps & { providers: rea
       action="Preview"
       ready={file !== undefined}
       onClose={onClose}
-      onSubmit={async () => file && provider && setReview(await reviewOf(file, provider, send))}
+      onSubmit={async () => file && provider && setReview(await reviewOf(file, tenant.slug, provider, send))}
     >
       <p>
         The file must list <strong className="font-semibold">all</strong> users of {provider?.name}: those that it lacks

@@ -74,7 +74,7 @@ it.each([
         wasUnlisted: externalName.startsWith("bob"),
       })),
   });
-  const review = await reviewOf(readUserFile(text), PROVIDER, send);
+  const review = await reviewOf(readUserFile(text), "acme", PROVIDER, send);
   expect(review.request.users.map((user) => user.suspended)).toEqual(suspended);
   expect(review.plan.changes).toHaveLength(suspended.filter((isSuspended) => !isSuspended).length);
   expect(review.warnings).toEqual(warnings.map((end) => expect.stringContaining(end)));
@@ -85,9 +85,9 @@ it("a plan that duplicates a user names the repair", async () => {
     { action: "create", user: "ada-2", externalName: "ada@y.org", group: "" },
     { action: "disable", user: "ada", externalName: "ada@x.org", group: "" },
   ];
-  const review = await reviewOf(readUserFile("email\nada@y.org"), PROVIDER, async () => ({
+  const review = await reviewOf(readUserFile("email\nada@y.org"), "acme", PROVIDER, async () => ({
     ...USER_SYNC_PLAN,
     changes,
   }));
-  expect(review.warnings).toEqual([expect.stringContaining("user link ada --provider corp --replace ada-2")]);
+  expect(review.warnings).toEqual([expect.stringContaining("user link ada --provider corp --replace ada-2 -t acme")]);
 });

@@ -15,14 +15,14 @@ const listed = (all: readonly string[]) => names(all, (name) => name);
 const stemOf = (login: string) => login.replace(/-\d+$/, "");
 
 /** A plan that creates `ada-2` and disables `ada` suggests a wrong name column, or a changed address. */
-function replacedWarnings({ changes }: UserSyncPlan, provider: string): string[] {
+function replacedWarnings({ changes }: UserSyncPlan, provider: string, tenant: string): string[] {
   const disabled = new Set(changes.filter(({ action }) => action === "disable").map(({ user }) => user));
   const created = changes.find(({ action, user }) => action === "create" && disabled.has(stemOf(user)));
   if (!created) return [];
 
   const { externalName, user } = created;
   return [
-    `${externalName} matches no user, so the import creates ${user} and disables ${stemOf(user)}. If both are the same person, correct the file: it needs the names that the provider sends at login, usually with their domain. If the address has changed, import the file, and then run: cvlanctl user link ${stemOf(user)} --provider ${provider} --replace ${user}`,
+    `${externalName} matches no user, so the import creates ${user} and disables ${stemOf(user)}. If both are the same person, correct the file: it needs the names that the provider sends at login, usually with their domain. If the address has changed, import the file, and then run: cvlanctl user link ${stemOf(user)} --provider ${provider} --replace ${user} -t ${tenant}`,
   ];
 }
 
@@ -38,6 +38,7 @@ function roleWarnings({ roles }: Pick<Provider, "roles">, { users, hasGroups }: 
 
 export async function reviewOf(
   file: UserFile,
+  tenant: string,
   provider: Pick<Provider, "name" | "roles">,
   send: (request: UserSyncRequest) => Promise<UserSyncPlan>,
 ): Promise<Review> {
@@ -69,6 +70,6 @@ export async function reviewOf(
   return {
     request,
     plan,
-    warnings: [...replacedWarnings(plan, provider.name), ...roleWarnings(provider, file), ...notes],
+    warnings: [...replacedWarnings(plan, provider.name, tenant), ...roleWarnings(provider, file), ...notes],
   };
 }
