@@ -84,14 +84,14 @@ impl NodeFacts<'_> {
     }
 
     pub fn attention(&self) -> Option<Attention> {
-        let warns =
-            |health: &v1::Health| !health.unreached.is_empty() || !health.warnings.is_empty();
         match self.state() {
             NodeState::Inactive(Status::PendingApproval) => Some(Attention::PendingApproval),
             NodeState::Inactive(_) => None,
             NodeState::Faulty => Some(Attention::Faulty),
             NodeState::Offline if self.is_depended_on => Some(Attention::Outage),
-            NodeState::Online if !self.faults.is_empty() || self.health.is_some_and(warns) => {
+            NodeState::Online
+                if !self.faults.is_empty() || self.health.is_some_and(has_warning) =>
+            {
                 Some(Attention::Degraded)
             }
             NodeState::Online | NodeState::Offline | NodeState::Device => {
@@ -104,6 +104,11 @@ impl NodeFacts<'_> {
     pub fn codes(&self) -> (&'static str, &'static str) {
         (self.state().code(), self.attention().map_or("", Attention::code))
     }
+}
+
+/// Returns true if the machine reports a warning, or a peer that it cannot reach.
+pub fn has_warning(health: &v1::Health) -> bool {
+    !health.unreached.is_empty() || !health.warnings.is_empty()
 }
 
 /// Sets `state` and `attention` from the other fields of a node.

@@ -32,6 +32,7 @@ mod scim;
 mod ssh_check;
 mod sso;
 mod standalone_relay;
+mod status;
 mod totp;
 mod upgrade;
 mod webhook;

@@ -42,6 +42,8 @@ pub enum Lane {
     DryRun,
     /// The cached test results that a read of the policy shows. Edits begin with that read.
     Findings,
+    /// The status report's scan of the nodes.
+    Status,
     Write,
     /// The tests of an [`Edit::Deny`].
     Deny,

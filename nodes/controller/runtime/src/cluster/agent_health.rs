@@ -123,6 +123,10 @@ impl AgentHealth {
         self.paths.as_deref().cloned()
     }
 
+    pub fn has_warning(&self) -> bool {
+        self.paths.as_deref().is_some_and(cvlan_core::node::state::has_warning)
+    }
+
     /// All current faults; `None` until they are known.
     pub fn faults(&self) -> Option<Vec<Fault>> {
         let reported = self.faults.as_ref()?;

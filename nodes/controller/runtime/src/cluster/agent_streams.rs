@@ -357,6 +357,13 @@ impl Streams {
         self.stream(node)?.health().paths()
     }
 
+    /// The nodes that are connected here, and whose [`Self::health`] has a warning.
+    pub fn warning_nodes(&self) -> Vec<NodeId> {
+        let inner = self.inner();
+        let warning = inner.by_node.iter().filter(|(_, stream)| stream.health().has_warning());
+        warning.map(|(id, _)| *id).collect()
+    }
+
     /// Like [`Self::health`], for the machine's lock.
     pub fn lock_report(&self, node: NodeId) -> Option<Arc<LockReport>> {
         self.stream(node)?.health().lock_report()

@@ -288,7 +288,11 @@ export interface VoterQuestion {
     | boolean
     | undefined;
   /** Between members, from feature level 12: a node's id. The response body is its RelayReport, or empty. */
-  relayReport?: string | undefined;
+  relayReport?:
+    | string
+    | undefined;
+  /** Between members, from feature level 12. The response body is a JSON array of the nodes that report a warning there. */
+  warningNodes?: boolean | undefined;
 }
 
 /**

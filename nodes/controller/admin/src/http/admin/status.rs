@@ -10,10 +10,7 @@ use cvlan_runtime::base::problem::Problem;
 use cvlan_runtime::http::headers::{API_KEY, FORWARDED};
 use futures_util::future::join_all;
 use http::{HeaderMap, header};
-use std::time::Duration;
 use tokio::time::timeout;
-
-const VOTER_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub async fn get(Call { cx, .. }: Call<op::StatusGet>) -> Reply<StatusReport> {
     let not_ready = not_ready(&cx.app);
@@ -38,7 +35,8 @@ async fn ask_voters(cx: &CallContext) -> Result<Vec<cluster::VoterItems>, Proble
     let request = repeated_get(cx, "/status", &HeaderMap::from_iter(credentials))?;
     let mut reports = Vec::new();
     for (id, name) in cluster::responding_voters(cx) {
-        let response = timeout(VOTER_TIMEOUT, cx.app.peers.voters.poll_member(id, request.clone()));
+        let response =
+            timeout(cluster::MEMBER_TIMEOUT, cx.app.peers.voters.poll_member(id, request.clone()));
         reports.push(async move {
             let response = response.await.ok().flatten().filter(|it| it.status == 200);
             let report =

@@ -18,7 +18,10 @@ use cvlan_runtime::service::App;
 use cvlan_runtime::service::agents::vrouter::vrouter_info;
 use cvlan_runtime::service::app::read_time::ReadTime;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
+/// How long a report waits for another controller.
+pub const MEMBER_TIMEOUT: Duration = Duration::from_secs(3);
 /// A controller is silent after several election timeouts without a response.
 const SILENT_MS: u64 = 3_000;
 /// How long a first response may take, after either controller has started.
@@ -77,10 +80,15 @@ pub fn not_ready_for_tenant() -> StatusItem {
     item(Critical, "controller_not_ready", detail, "")
 }
 
-/// The other voters that respond to this controller. Each has to report its [`own_items`].
-pub fn responding_voters(cx: &CallContext) -> Vec<(MemberId, String)> {
+/// The other controllers that respond to this one.
+pub(super) fn responding_members(cx: &CallContext) -> impl Iterator<Item = Member> {
     let members = member::all(&cx.app, &cx.head).into_iter();
-    let voters = members.filter(|it| it.voter && it.id != cx.app.member.0 && is_responding(it));
+    members.filter(|it| it.id != cx.app.member.0 && is_responding(it))
+}
+
+/// Each of these has to report its [`own_items`].
+pub fn responding_voters(cx: &CallContext) -> Vec<(MemberId, String)> {
+    let voters = responding_members(cx).filter(|it| it.voter);
     voters.map(|it| (MemberId(it.id), it.name)).collect()
 }
 

@@ -6,6 +6,7 @@
 mod access;
 pub mod cluster;
 mod network;
+mod remote_warnings;
 mod report;
 
 use crate::service::call::CallContext;
@@ -14,8 +15,9 @@ use cvlan_core::id::TenantId;
 use cvlan_core::name::plural;
 use cvlan_core::state::TenantState;
 use cvlan_proto::v1::{StatusItem, StatusReport};
+use cvlan_runtime::base::analysis_pool::Lane;
 use cvlan_runtime::base::problem::Problem;
-use cvlan_runtime::base::task::spawn_blocking;
+use remote_warnings::RemoteWarnings;
 use report::{Coverage, Severity, item};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -43,6 +45,8 @@ pub async fn report(
         items.extend(access::expiring_keys(state, TenantId::default()));
         items.extend(access::failing_tests_elsewhere(cx, &tenants));
     }
+    let remote_warnings = RemoteWarnings::collect(cx).await;
+    items.extend(remote_warnings.unchecked());
     let started = Instant::now();
     for (index, tenant) in tenants.iter().enumerate() {
         if index > 0 && started.elapsed() > TENANTS_TIME_MAX {
@@ -52,7 +56,8 @@ pub async fn report(
             items.push(item(Severity::Unknown, "tenants_unchecked", detail, command));
             break;
         }
-        let found = tenant_items(cx, tenant).await?.into_iter();
+        let found =
+            tenant_items(cx, tenant).await?.into_iter().chain(remote_warnings.of_tenant(tenant));
         items.extend(
             found.map(|it| report::of_tenant(it, &tenant.record.slug, has_several_tenants)),
         );
@@ -91,7 +96,7 @@ async fn tenant_items(
         let tenant = tenant.clone();
         move || network::items(&app, &head.state, &tenant)
     };
-    let mut items = spawn_blocking(scan).await.map_err(Problem::internal)?;
+    let mut items = cx.app.analyses.run(tenant.record.id, Lane::Status, scan).await?;
     items.extend(access::failing_tests(cx, tenant).await);
     if cx.caller()?.has_permission(Permission::UsersRead, tenant.record.id) {
         items.extend(access::expiring_keys(&cx.head.state, tenant.record.id));

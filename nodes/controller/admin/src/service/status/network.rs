@@ -5,6 +5,7 @@ use crate::service::status::report::Severity::{self, Critical, Warning};
 use crate::service::status::report::{item, name_some};
 use cvlan_core::State;
 use cvlan_core::device::config::Configs;
+use cvlan_core::id::NodeId;
 use cvlan_core::name::plural;
 use cvlan_core::node::Status;
 use cvlan_core::node::state::Attention;
@@ -100,9 +101,9 @@ fn node_items(app: &App, state: &State, tenant: &TenantState) -> Vec<StatusItem>
         let (subject, command) = match nodes.as_slice() {
             [] => return None,
             [node] => {
-                // Two CVLANs may each have a node of this name.
-                let is_unique =
-                    !tenant.nodes.values().any(|it| it.id != node.id && it.name == node.name);
+                // Two CVLANs may each have a node of this name, and a name may be another node's id.
+                let is_unique = node.name.parse::<NodeId>().is_err()
+                    && !tenant.nodes.values().any(|it| it.id != node.id && it.name == node.name);
                 let target = if is_unique { node.name.to_string() } else { node.id.text() };
                 (
                     format!("node {} is", node.name),
@@ -164,12 +165,18 @@ fn pending_changes(tenant: &TenantState) -> Option<StatusItem> {
     Some(item(Warning, "change_unconfirmed", detail, "cvlanctl change list"))
 }
 
+/// A user's own machine asks that user to log in. Only a server or a router needs an administrator.
 fn expiring_nodes(tenant: &TenantState) -> Option<StatusItem> {
     let due = tenant.keys_due(now_ms() + KEY_NOTICE_DAYS * DAY_MS);
-    let active = due.filter(|(_, node)| node.status == Status::Active);
+    let active = due.filter(|(_, node)| {
+        let is_shared = node.owner.is_none()
+            || !node.tags.is_empty()
+            || tenant.routes_via(node.id).next().is_some();
+        node.status == Status::Active && is_shared
+    });
     let names = Vec::from_iter(active.map(|(_, node)| &*node.name));
     let detail = format!(
-        "node keys expire within {KEY_NOTICE_DAYS} days unless their owners log in again: {}",
+        "the keys of servers or routers expire within {KEY_NOTICE_DAYS} days: {}",
         name_some(&names)
     );
     let command = "cvlanctl node list --sort expires --columns name,owner,key-expires";

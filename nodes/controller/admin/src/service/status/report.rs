@@ -60,10 +60,21 @@ pub(super) fn item(
 pub(super) fn of_tenant(mut item: StatusItem, tenant: &str, is_named: bool) -> StatusItem {
     tenant.clone_into(&mut item.tenant);
     if is_named {
-        item.detail = format!("tenant {tenant}: {}", item.detail);
-        item.command = item.command.replacen("cvlanctl ", &format!("cvlanctl -t {tenant} "), 1);
+        // A sentence has its commands between backticks.
+        let parts = Vec::from_iter(item.detail.split('`').map(|part| in_tenant(part, tenant)));
+        item.detail = format!("tenant {tenant}: {}", parts.join("`"));
+        item.command = in_tenant(&item.command, tenant);
     }
     item
+}
+
+/// Adds the tenant to a command that has no scope. Other text stays as it is.
+fn in_tenant(text: &str, tenant: &str) -> String {
+    let has_scope = text.split(' ').any(|word| ["-t", "--tenant", "--global"].contains(&word));
+    match text.strip_prefix("cvlanctl ").filter(|_| !has_scope) {
+        Some(arguments) => format!("cvlanctl -t {tenant} {arguments}"),
+        None => text.to_owned(),
+    }
 }
 
 /// `a, b, c and 2 more`.
@@ -149,6 +160,13 @@ mod tests {
             let report = summarize(items, Coverage::All);
             assert_eq!((&*report.verdict, &*report.summary), (verdict, summary));
         }
+    }
+
+    #[test]
+    fn each_command_in_a_sentence_gets_the_tenant_once() {
+        let found = item(Warning, "a", "run `cvlanctl x` or `cvlanctl y -t acme`", "");
+        let detail = of_tenant(found, "acme", true).detail;
+        assert_eq!(detail, "tenant acme: run `cvlanctl -t acme x` or `cvlanctl y -t acme`");
     }
 
     #[test]

@@ -195,6 +195,10 @@ impl RequestHandler<'_> {
                 let report = node.parse().ok().and_then(|node| app.streams.relay_report(node));
                 report.map(|it| prost::Message::encode_to_vec(&*it)).unwrap_or_default()
             })),
+            Some(Kind::WarningNodes(_)) => Ok(self.respond_with(|app| {
+                let ids = app.streams.warning_nodes().into_iter().map(|id| id.text());
+                serde_json::Value::from_iter(ids).to_string().into_bytes()
+            })),
             Some(Kind::WebhookPosition(request)) => {
                 Ok(self.webhook_position(peer, &request).await?)
             }
