@@ -89,7 +89,7 @@ function ReviewDialog({ tenantId, review: { settings, notes, warnings, plan }, o
       askReason
       title="Replace the policy?"
       action="Import"
-      ready={isChecked && plan.changes.length > 0}
+      ready={isChecked && plan.changes.length > 0 && rollback.isDecided}
       onClose={onClose}
       onSubmit={apply}
     >

@@ -62,7 +62,8 @@ export function EditBox(props: EditBoxProps) {
   const version = JSON.stringify(stored ?? null);
   const [overwritten, setOverwritten] = useState<string>();
   const isConflict = isStale && overwritten !== version;
-  const isReady = !busy && !isConflict && !missing && settled === draft && preview.data !== undefined;
+  const isReady =
+    !busy && !isConflict && !missing && settled === draft && preview.data !== undefined && rollback.isDecided;
   const submit = async () => {
     if (!isReady) return;
     setBusy(true);

@@ -34,16 +34,30 @@ function remember(isChosen: boolean): void {
 /**
  * The timer is on if the user chose it last time, or if the change could cut off this browser. While the rules await
  * confirmation, the controller accepts a further edit only with a timer. A revert cannot join them, and clears `mayJoin`.
+ * Save only once `isDecided`.
  */
 export function useRollback(tenantId: string, preview: Partial<PolicyPreview> | undefined, mayJoin = true) {
   const joins = Boolean(usePolicy(tenantId).data?.items[0]?.confirmBy) && mayJoin;
-  const isRisky = mayCutOff(location, preview?.losses ?? [], {
-    cvlans: useCvlans(tenantId).data?.items ?? [],
-    nodes: useNodes(tenantId).data?.items ?? [],
-    routes: useRoutes(tenantId, ROUTES_MS).data?.items ?? [],
-    records: useRecords(tenantId).data?.items ?? [],
-    domains: useDomains(tenantId).data?.items ?? [],
-  });
+  const lists = {
+    cvlans: useCvlans(tenantId),
+    nodes: useNodes(tenantId),
+    routes: useRoutes(tenantId, ROUTES_MS),
+    records: useRecords(tenantId),
+    domains: useDomains(tenantId),
+  };
+  const losses = preview?.losses ?? [];
+  const missing = losses.length > 0 ? Object.values(lists).filter(({ data }) => !data) : [];
+  // Without one of the lists, any loss of access could be this browser's.
+  const isRisky =
+    missing.some(({ isError }) => isError) ||
+    mayCutOff(location, losses, {
+      cvlans: lists.cvlans.data?.items ?? [],
+      nodes: lists.nodes.data?.items ?? [],
+      routes: lists.routes.data?.items ?? [],
+      records: lists.records.data?.items ?? [],
+      domains: lists.domains.data?.items ?? [],
+    });
+  const isDecided = isRisky || missing.length === 0;
   const [wasChosen] = useState(isRemembered);
   const [choice, setChoice] = useState<boolean>();
   const choose = (isChosen: boolean) => {
@@ -51,7 +65,7 @@ export function useRollback(tenantId: string, preview: Partial<PolicyPreview> | 
     remember(isChosen);
   };
   const isOn = joins || (choice ?? (wasChosen || isRisky));
-  return { seconds: isOn ? CONFIRM_TIMEOUT_S : 0, isRisky, joins, choose };
+  return { seconds: isOn ? CONFIRM_TIMEOUT_S : 0, isRisky, isDecided, joins, choose };
 }
 
 export function RollbackChoice({ seconds, isRisky, joins, choose }: ReturnType<typeof useRollback>) {

@@ -67,7 +67,7 @@ function SeparateDialog({ tenantId, onClose }: { tenantId: string; onClose: () =
       wide
       title="Separate routers from their subnets"
       action="Separate routers"
-      ready={data !== undefined}
+      ready={data !== undefined && rollback.isDecided}
       onClose={onClose}
       onSubmit={async () => {
         // Accepts the losses that the dry run showed.

@@ -57,7 +57,7 @@ function SuggestDialog({ tenantId, onClose }: { tenantId: string; onClose: () =>
       askReason
       title="Suggested rules"
       action="Apply"
-      ready={differs && preview.isSuccess}
+      ready={differs && preview.isSuccess && rollback.isDecided}
       onClose={onClose}
       onSubmit={apply}
     >

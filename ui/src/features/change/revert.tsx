@@ -85,7 +85,7 @@ function RevertDialog({ tenantId, title, verb, request, subject, onClose }: Reve
       </Dialog>
     );
   }
-  const isReady = !dryRun.isFetching && Boolean(plan?.changes.length);
+  const isReady = !dryRun.isFetching && Boolean(plan?.changes.length) && rollback.isDecided;
   return (
     <FormDialog wide askReason {...{ title, onClose }} action={verb} ready={isReady} onSubmit={submit}>
       {subject}

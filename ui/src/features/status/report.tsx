@@ -28,6 +28,8 @@ import { useConnection } from "../system/connection";
 const POLL_INTERVAL_MS = 5_000;
 /** A burst of events causes one request. */
 const EVENT_DELAY_MS = 500;
+/** An older report confirms nothing. */
+const REPORT_AGE_MAX_MS = 30_000;
 
 const WASHES: Partial<Record<Tone, string>> = { bad: "bg-bad-wash", warn: "bg-warn-wash" };
 
@@ -50,20 +52,34 @@ function useReport(tenant: string) {
   const newest = useStore(live, ({ events }) => events.at(-1));
   useEffect(() => {
     if (!newest) return;
-    const timer = setTimeout(() => void client.invalidateQueries({ queryKey: ["status"] }), EVENT_DELAY_MS);
+    // If events cancelled a slow request, no request would ever finish.
+    const refresh = () => void client.invalidateQueries({ queryKey: ["status"] }, { cancelRefetch: false });
+    const timer = setTimeout(refresh, EVENT_DELAY_MS);
     return () => clearTimeout(timer);
   }, [client, newest]);
   // A cached verdict from an earlier visit confirms nothing.
   return useCall(["status", tenant], api.statusGet, { tenant }, { refetchInterval: POLL_INTERVAL_MS, gcTime: 0 });
 }
 
+/** Returns true if no report has followed the one of `receivedAt` in time. */
+function useIsOutdated(receivedAt: number): boolean {
+  const [outdated, setOutdated] = useState<number>();
+  useEffect(() => {
+    const timer = setTimeout(() => setOutdated(receivedAt), REPORT_AGE_MAX_MS);
+    return () => clearTimeout(timer);
+  }, [receivedAt]);
+  return outdated === receivedAt;
+}
+
 export function StatusReport({ tenant, mayReadCluster }: { tenant: Tenant; mayReadCluster: boolean }) {
-  const { data, error } = useReport(tenant.id);
+  const { data, error, dataUpdatedAt } = useReport(tenant.id);
+  const isOutdated = useIsOutdated(dataUpdatedAt);
   const isLost = useConnection() === "lost";
   const [isOpen, setOpen] = useState(false);
   const listId = useId();
 
-  const failure = isLost ? "the controller does not respond" : error && problemOf(error).detail;
+  const refusal = error ? problemOf(error).detail : isOutdated && "there is no recent report";
+  const failure = isLost ? "the controller does not respond" : refusal;
   const report = failure ? undefined : data;
   const items = report?.items ?? [];
   const tones = items.map(toneOf);
