@@ -71,7 +71,7 @@ for program in "$work"/local/bin/*; do
   [ "$(version_of "$program")" = "$version" ] || { echo "${program##*/} is not of version $version" >&2; exit 1; }
 done
 # Every relative link of the manual must resolve. Links with ../ point to the sources.
-links=$(cd "$work/local/share/doc/cvlan" && grep -roE '\]\([A-Za-z0-9][A-Za-z0-9./-]*' . | sed 's/:](/ /' | grep -vE ' https?$')
+links=$(cd "$work/local/share/doc/cvlan" && grep -IroE '\]\([A-Za-z0-9][A-Za-z0-9./-]*' . | sed 's/:](/ /' | grep -vE ' https?$')
 while read -r page link; do
   [ -e "$work/local/share/doc/cvlan/$(dirname "$page")/$link" ] || { echo "$page links to $link, which the archive lacks" >&2; exit 1; }
 done <<<"$links"
