@@ -9,11 +9,11 @@ pub const PAGES: &[Page] = &[
         options: "tenant output reason",
         notes: "\
 Examples:
-  cvlanctl status                              is the network all right?
-  cvlanctl token create --install              the install command for a server
-  cvlanctl node disable anns-laptop            cut off a lost machine
-  cvlanctl policy allow group:dev db tcp/5432  add an access rule
-  cvlanctl why anns-laptop db tcp/5432         where do packets stop?
+  cvlanctl status                               is the network all right?
+  cvlanctl token create --install               the install command for a server
+  cvlanctl node disable anns-laptop             cut off a lost machine
+  cvlanctl policy allow group:it tag:db tcp/22  add an access rule
+  cvlanctl why anns-laptop db tcp/5432          where do packets stop?
 
 `cvlanctl COMMAND -h` describes a command.",
     },

@@ -10,7 +10,7 @@ pub async fn script(client: &mut Client) -> Result<String, Failure> {
     client.file(SCRIPT).await?.ok_or_else(|| {
         let detail = "the controller has no agent packages, because it was not installed from a .deb or .rpm";
         Failure::new("no_packages", detail)
-            .hint("install the cvlan package on the machine, and omit --install")
+            .hint("install the cvlan package on the machine, and replace --install with --expires 24h")
     })
 }
 
