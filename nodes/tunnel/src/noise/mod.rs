@@ -22,7 +22,7 @@ mod interop;
 #[cfg(test)]
 pub(crate) mod kit;
 mod replay;
-mod send_window;
+mod send_permit;
 mod session;
 mod tai64n;
 #[cfg(test)]
@@ -33,7 +33,7 @@ mod wire;
 pub(crate) use channel::Channel;
 pub(crate) use constants::REKEY_ATTEMPT_TIME;
 pub(crate) use handshakes::{Event, Handshakes, Incoming, Now, PeerEvent};
-pub(crate) use send_window::SendPermit;
+pub(crate) use send_permit::SendPermit;
 pub(crate) use session::{HEADER_BYTES, Session, TAG_BYTES};
 pub(crate) use tai64n::Tai64nClock;
 pub(crate) use timers::Demand;

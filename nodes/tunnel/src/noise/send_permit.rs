@@ -4,19 +4,11 @@
 //! thread's packets as replayed. So they wait once they are [`LEAD_MAX`] counters ahead of it.
 
 use super::Session;
-use parking_lot::{Condvar, Mutex};
+use super::session::SendWindow;
 use std::sync::Arc;
 
 /// Each worker may add one batch of 64 to this. With eight workers, the sum fits the smallest common window, of 1,024.
 const LEAD_MAX: u64 = 512;
-
-/// The unsent batches of one session.
-#[derive(Default)]
-pub(super) struct SendWindow {
-    /// A lower bound for the counters of each batch.
-    unsent: Mutex<Vec<u64>>,
-    has_moved: Condvar,
-}
 
 /// Stands for a batch from before its first counter is reserved until it is sent.
 pub(crate) struct SendPermit {

@@ -3,10 +3,9 @@
 use super::constants::{REJECT_AFTER_MESSAGES, REJECT_AFTER_TIME};
 use super::crypto::{SecretKey, erase};
 use super::replay::ReplayWindow;
-use super::send_window::SendWindow;
 use super::wire::TRANSPORT;
 use crate::DropReason;
-use parking_lot::Mutex;
+use parking_lot::{Condvar, Mutex};
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
@@ -14,6 +13,14 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 pub(crate) const HEADER_BYTES: usize = 16;
 /// The authentication tag after the encrypted packet.
 pub(crate) const TAG_BYTES: usize = 16;
+
+/// The unsent batches of one session; see `send_permit.rs`.
+#[derive(Default)]
+pub(super) struct SendWindow {
+    /// A lower bound for the counters of each batch.
+    pub unsent: Mutex<Vec<u64>>,
+    pub has_moved: Condvar,
+}
 
 /// The result of a handshake (whitepaper, 5.4.5).
 pub(super) struct TransportKeys {

@@ -5,15 +5,21 @@
 use crossbeam_utils::CachePadded;
 use parking_lot::{Mutex, MutexGuard};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::Ordering::{Relaxed, SeqCst};
+use std::sync::atomic::{AtomicU64, AtomicUsize};
 
 #[derive(Default)]
 pub(super) struct Barrier {
     gates: Mutex<Vec<Gate>>,
     waiters: AtomicUsize,
+    changes: AtomicU64,
 }
 
-/// Belongs to one thread, which locks it for each batch.
+/// Dates the verdict on a packet that is kept beyond its batch. The default is never current.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Generation(Option<u64>);
+
+/// A thread locks its gate for each batch.
 #[derive(Clone, Default)]
 pub(super) struct Gate(Arc<CachePadded<Mutex<()>>>);
 
@@ -39,12 +45,23 @@ impl Barrier {
         self.waiters.load(Relaxed) > 0
     }
 
+    /// Call this inside the gate of the verdict.
+    pub fn generation(&self) -> Generation {
+        Generation((self.waiters.load(SeqCst) == 0).then(|| self.changes.load(SeqCst)))
+    }
+
+    /// Returns true if a verdict still holds for the rest of the caller's batch.
+    pub fn is_current(&self, verdict: Generation) -> bool {
+        verdict.0.is_some() && verdict.0 == self.generation().0
+    }
+
     /// Returns when each batch that has begun has ended. The caller must hold no lock that a worker needs.
     pub fn wait(&self) {
         let gates = self.gates.lock().clone();
-        self.waiters.fetch_add(1, Relaxed);
+        self.waiters.fetch_add(1, SeqCst);
         gates.iter().for_each(|gate| gate.run(|| ()));
-        self.waiters.fetch_sub(1, Relaxed);
+        self.changes.fetch_add(1, SeqCst);
+        self.waiters.fetch_sub(1, SeqCst);
     }
 }
 

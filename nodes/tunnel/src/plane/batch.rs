@@ -12,6 +12,8 @@ pub(super) const BYTES_MAX: usize = 65_487;
 pub(crate) struct Batch {
     /// The worker that sends it. Other threads use the first socket, and never wait for a permit.
     pub worker: Option<usize>,
+    /// The number of datagrams that were ever added.
+    pub added: u64,
     bytes: Vec<u8>,
     end: usize,
     segment_size: usize,
@@ -30,7 +32,16 @@ pub(crate) struct Recipient {
 impl Default for Batch {
     fn default() -> Self {
         let (worker, end, segment_size, count, is_closed, recipient) = Default::default();
-        Self { worker, bytes: vec![0; BYTES_MAX], end, segment_size, count, is_closed, recipient }
+        Self {
+            worker,
+            added: 0,
+            bytes: vec![0; BYTES_MAX],
+            end,
+            segment_size,
+            count,
+            is_closed,
+            recipient,
+        }
     }
 }
 
@@ -69,6 +80,7 @@ impl Batch {
         self.is_closed = length < self.segment_size;
         self.end += length;
         self.count += 1;
+        self.added += 1;
         Some(slot)
     }
 

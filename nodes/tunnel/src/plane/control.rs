@@ -40,6 +40,7 @@ struct Control<'a> {
     /// Peers whose requested handshake has not started.
     requested: VecDeque<PeerId>,
     batch: Batch,
+    gate: Gate,
 }
 
 impl Plane {
@@ -60,6 +61,7 @@ impl Plane {
             timestamps: Tai64nClock::default(),
             requested: VecDeque::new(),
             batch: Batch::default(),
+            gate: self.barrier.add_gate(),
         };
         let (mut tick, mut paths_due) =
             (clock() + TICK_INTERVAL, self.transport.as_ref().map(|_| clock()));
@@ -252,10 +254,7 @@ impl Control<'_> {
     }
 
     fn send_staged(&mut self, peer: &Arc<PeerState>) {
-        for mut frame in peer.take_staged() {
-            self.plane.seal_with_consent(peer, &mut frame, &mut self.batch);
-        }
-        self.plane.flush(&mut self.batch);
+        self.gate.run(|| self.plane.send_staged(peer, &mut self.batch));
     }
 
     fn send_keepalive(&self, peer: &PeerState) {

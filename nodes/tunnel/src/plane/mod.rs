@@ -54,7 +54,7 @@ use crate::{
     DropReason, Filter, FilterReport, Offloads, PeerStats, PrefixTable, PublicKey, Reach,
     ReadMostly, TunnelError, Workers,
 };
-use barrier::Barrier;
+use barrier::{Barrier, Gate};
 use bytes::Bytes;
 use control::Command;
 use crossbeam_utils::sync::{ShardedLockReadGuard, ShardedLockWriteGuard};
@@ -64,6 +64,7 @@ use peers::PeerTable;
 use socket::{Arrival, is_gso_error};
 use std::io;
 use std::net::SocketAddr;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::sync::mpsc::{Receiver, Sender, SyncSender, channel, sync_channel};
 use std::sync::{Arc, OnceLock};
@@ -109,6 +110,8 @@ pub(crate) struct Plane {
     mtu: usize,
     peers: ReadMostly<PeerTable>,
     barrier: Barrier,
+    /// Shared by all callers of [`Self::inject`].
+    inject_gate: Gate,
     /// The socket of the first worker, and of all threads that are no workers.
     pub socket: Socket,
     /// The sockets of the other workers, on the same port.
@@ -196,11 +199,13 @@ impl Plane {
         let handshakes = Handshakes::new(private_key).with_workers(workers);
         let (commands, received) = channel();
         let (relayed, from_relay) = sync_channel(RELAYED_MAX);
+        let barrier = Barrier::default();
         let plane = Arc::new(Plane {
             started_at: epoch(),
             mtu: usize::from(mtu),
             peers: ReadMostly::default(),
-            barrier: Barrier::default(),
+            inject_gate: barrier.add_gate(),
+            barrier,
             socket,
             further_sockets,
             drops: DropCounters::default(),
@@ -226,7 +231,12 @@ impl Plane {
         let mut running = RunningPlane { plane: plane.clone(), threads: Vec::new() };
         let mut spawn = |name: &str, run: Box<dyn FnOnce(Arc<Plane>) + Send>| {
             let plane = plane.clone();
-            let thread = Builder::new().name(name.to_owned()).spawn(move || run(plane));
+            let thread = Builder::new().name(name.to_owned()).spawn(move || {
+                // The other workers would hide the loss of this one's share of the peers.
+                if catch_unwind(AssertUnwindSafe(|| run(plane.clone()))).is_err() {
+                    plane.fail("a thread of the tunnel has ended", &io::Error::other("panic"));
+                }
+            });
             thread.map(|thread| running.threads.push(thread)).map_err(failed)
         };
         spawn("control", Box::new(move |plane| plane.control(handshakes, &received)))?;

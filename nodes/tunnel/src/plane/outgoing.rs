@@ -1,14 +1,14 @@
 //! The transmit path: from the TUN device to the peers.
 
 use super::batch::{Batch, Recipient};
-use super::peers::PeerState;
+use super::peers::{PeerState, Staged};
 use super::wait::{WaitResult, wait};
 use super::*;
 use crate::MTU_MIN;
 use crate::bounds::InBounds;
 use crate::noise::{HEADER_BYTES, Session, TAG_BYTES};
 use crate::packet::{
-    Content, GsoPacket, VNET_BYTES, addresses, content, deny_reply, frame_volume,
+    Content, GsoPacket, IdentMessage, VNET_BYTES, addresses, content, deny_reply, frame_volume,
     reject_route_reply, too_big_reply,
 };
 use cvlan_system::heartbeat::Heartbeat;
@@ -65,15 +65,16 @@ impl Plane {
             let length = queues.of_worker(worker).recv(buffer)?;
             let frame = buffer.in_bounds_mut(..length);
             queues.record_read(frame.get(VNET_BYTES..).unwrap_or_default(), worker);
-            let is_diverted = self.divert_dns(frame) || self.divert_ssh_syn(frame);
-            if !is_diverted {
+            let batched = batch.added;
+            if !self.divert_dns(frame) && !self.divert_ssh_syn(frame) {
                 self.seal(frame, batch);
             }
-            // A flood of queries keeps the device readable, and must not hold back a batch.
-            if is_diverted || (SHORT_BYTES..BULK_BYTES).contains(&length) {
+            // A flood of queries or of dropped packets keeps the device readable. It must not hold back a batch, for
+            // whose permit other workers may wait.
+            if batch.added == batched || (SHORT_BYTES..BULK_BYTES).contains(&length) {
                 self.flush(batch);
             }
-            if self.barrier.is_awaited() {
+            if self.barrier.is_awaited() || self.stop.is_signalled() {
                 return Ok(());
             }
         }
@@ -176,7 +177,7 @@ impl Plane {
     pub(super) fn seal_for(&self, peer: &Arc<PeerState>, frame: &mut [u8], batch: &mut Batch) {
         let now_ms = self.now_ms();
         let Some(session) = peer.channel.current(now_ms) else {
-            match peer.stage(frame, now_ms) {
+            match peer.stage(frame, self.barrier.generation(), now_ms) {
                 Some(1) => _ = self.commands.send(Command::Staged(peer.id)),
                 Some(_) => {}
                 None => self.drops.add(DropReason::NoSession, 1),
@@ -229,11 +230,41 @@ impl Plane {
             payload.copy_from_slice(packet);
         }
         let mut batch = Batch::default();
-        match peer {
-            Some(peer) => self.seal_with_consent(peer, &mut frame, &mut batch),
-            None => self.seal(&mut frame, &mut batch),
+        self.inject_gate.run(|| {
+            match peer {
+                Some(peer) => self.seal_with_consent(peer, &mut frame, &mut batch),
+                None => self.seal(&mut frame, &mut batch),
+            }
+            self.flush(&mut batch);
+        });
+    }
+
+    /// Sends the frames that have waited for a session. Call this inside a gate.
+    pub(super) fn send_staged(&self, peer: &Arc<PeerState>, batch: &mut Batch) {
+        for Staged { mut frame, checked, .. } in peer.take_staged() {
+            let packet = frame.get(VNET_BYTES..).unwrap_or_default();
+            if self.barrier.is_current(checked) || self.still_allows(peer, packet) {
+                self.seal_with_consent(peer, &mut frame, batch);
+            } else {
+                self.drops.add(DropReason::Filtered, 1);
+            }
         }
-        self.flush(&mut batch);
+        self.flush(batch);
+    }
+
+    /// Evaluates a staged packet again, after a change.
+    fn still_allows(&self, peer: &Arc<PeerState>, packet: &[u8]) -> bool {
+        let Output::Switch(pass, _) = &self.output else {
+            // The flow logs have counted the packet already.
+            let allows = |filter: &Arc<Filter>| {
+                filter.allows_outbound_series(packet, Volume::ZERO, &peer.key, self.now_ms())
+            };
+            return IdentMessage::parse(packet).is_some()
+                || self.peers().filter.as_ref().is_none_or(allows);
+        };
+        let has_sender =
+            addresses(packet).is_some_and(|(source, ..)| self.peers().by_address(source).is_some());
+        has_sender && matches!(pass(packet), Verdict::Forward | Verdict::ForwardTo(_))
     }
 }
 

@@ -1,6 +1,7 @@
 //! Per-peer state shared by the data plane's threads. A change touches only one peer's entries, and
 //! sessions survive it.
 
+use super::barrier::Generation;
 use super::gso_support::GsoSupport;
 use crate::datagram::Destination;
 use crate::noise::{Channel, Demand, PeerId, REKEY_ATTEMPT_TIME};
@@ -28,7 +29,7 @@ pub(crate) struct PeerState {
     pub channel: Arc<Channel>,
     destination: RwLock<Destination>,
     /// Frames of the TUN device that wait for a session, and when each arrived.
-    staged: Mutex<Vec<(u64, Vec<u8>)>>,
+    staged: Mutex<Vec<Staged>>,
     pub received_bytes: AtomicU64,
     pub sent_bytes: AtomicU64,
     /// Handshake initiations sent, including retransmissions.
@@ -40,6 +41,13 @@ pub(crate) struct PeerState {
     pub gso: GsoSupport,
     /// The path is an MTU black hole.
     pub is_black_hole: AtomicBool,
+}
+
+/// A frame that waits for a session.
+pub(crate) struct Staged {
+    pub frame: Vec<u8>,
+    pub checked: Generation,
+    at_ms: u64,
 }
 
 impl PeerState {
@@ -54,16 +62,16 @@ impl PeerState {
         }
     }
 
-    fn staged(&self) -> MutexGuard<'_, Vec<(u64, Vec<u8>)>> {
+    fn staged(&self) -> MutexGuard<'_, Vec<Staged>> {
         self.staged.lock()
     }
 
     /// Keeps a frame until there is a session. Returns the number of staged frames, or `None` if the queue is full.
-    pub fn stage(&self, frame: &[u8], now_ms: u64) -> Option<usize> {
+    pub fn stage(&self, frame: &[u8], checked: Generation, now_ms: u64) -> Option<usize> {
         let mut staged = self.staged();
-        let bytes: usize = staged.iter().map(|(_, frame)| frame.len()).sum();
+        let bytes: usize = staged.iter().map(|it| it.frame.len()).sum();
         (staged.len() < STAGED_MAX && bytes + frame.len() <= STAGED_BYTES_MAX).then(|| {
-            staged.push((now_ms, frame.to_vec()));
+            staged.push(Staged { frame: frame.to_vec(), checked, at_ms: now_ms });
             staged.len()
         })
     }
@@ -72,14 +80,14 @@ impl PeerState {
         !self.staged().is_empty()
     }
 
-    pub fn take_staged(&self) -> Vec<Vec<u8>> {
-        std::mem::take(&mut *self.staged()).into_iter().map(|(_, frame)| frame).collect()
+    pub fn take_staged(&self) -> Vec<Staged> {
+        std::mem::take(&mut *self.staged())
     }
 
     /// Drops frames that have waited as long as a handshake attempt lasts, and returns their
     /// number.
     pub fn expire_staged(&self, now_ms: u64) -> usize {
-        self.staged().extract_if(.., |(at_ms, _)| now_ms >= *at_ms + REKEY_ATTEMPT_TIME).count()
+        self.staged().extract_if(.., |it| now_ms >= it.at_ms + REKEY_ATTEMPT_TIME).count()
     }
 
     /// Records transport messages.

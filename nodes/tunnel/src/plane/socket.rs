@@ -220,6 +220,9 @@ impl Socket {
     /// Waits for datagrams. Returns false once `stop` is signalled.
     pub fn receive(&self, inbox: &mut Inbox, stop: &StopSignal) -> io::Result<bool> {
         inbox.arrivals.clear();
+        if stop.is_signalled() {
+            return Ok(false);
+        }
         if inbox.bytes.len() < BATCH_SIZE * READ_BYTES {
             // A fresh zeroed allocation leaves unused pages untouched.
             inbox.bytes = vec![0; BATCH_SIZE * READ_BYTES];

@@ -210,3 +210,20 @@ fn an_exit_node_accepts_dns_queries_only_from_the_address_of_the_peer() {
         assert_eq!(log.0.lock().pop(), logged, "{from} {to}");
     }
 }
+
+#[test]
+fn a_packet_that_waits_for_a_session_is_dropped_if_its_sender_is_removed_meanwhile() {
+    let running = start_plane("cvs");
+    let plane = &running.plane;
+    let peer_of = |n: u8| (key(n), vec![format!("10.0.0.{n}/32").parse().unwrap()]);
+    plane.patch(&[], [1, 3, 4].map(peer_of).into_iter());
+    let peer = plane.peer(&key(1)).unwrap();
+    plane.inject(&packet(3, 1, 20), Some(&peer));
+    plane.inject(&packet(4, 1, 20), Some(&peer));
+    plane.patch(&[key(3)], std::iter::empty());
+
+    // There is still no session, so the packets that pass are staged again.
+    plane.send_staged(&peer, &mut batch::Batch::default());
+    let staged = Vec::from_iter(peer.take_staged().into_iter().map(|it| it.frame));
+    assert!(matches!(&staged[..], [frame] if frame.ends_with(&packet(4, 1, 20))), "{staged:?}");
+}

@@ -5,14 +5,17 @@
 
 use crate::Workers;
 use crate::packet::{Content, addresses, content, later_fragments};
+use crossbeam_utils::CachePadded;
 use foldhash::fast::RandomState;
 use std::hash::BuildHasher;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU16, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU16, AtomicUsize, Ordering::Relaxed};
 use tun_rs::SyncDevice;
 
 /// Twice the number of flows that Linux tracks for a device. A flow that loses its slot moves once.
 const SLOTS: usize = 8_192;
+/// A flow may use any slot of its set. With a single slot, two active flows would displace each other without end.
+const WAYS: usize = 4;
 /// A slot has the queue in these bits, and a tag of the flow in the others.
 const QUEUE_MASK: u16 = Workers::MAX as u16 - 1;
 
@@ -20,17 +23,20 @@ pub(crate) struct TunQueues {
     first: Arc<SyncDevice>,
     all: Vec<Arc<SyncDevice>>,
     /// Empty if there is one queue.
-    slots: Box<[AtomicU16]>,
+    sets: Box<[[AtomicU16; WAYS]]>,
+    /// Selects the slot of a new flow, in turn.
+    next_way: Box<CachePadded<AtomicUsize>>,
     hasher: RandomState,
 }
 
 impl TunQueues {
     pub fn new(first: Arc<SyncDevice>, further: &[Arc<SyncDevice>]) -> Self {
-        let slot_count = if further.is_empty() { 0 } else { SLOTS };
+        let set_count = if further.is_empty() { 0 } else { SLOTS / WAYS };
         Self {
             all: [&first].into_iter().chain(further).cloned().collect(),
             first,
-            slots: (0..slot_count).map(|_| AtomicU16::default()).collect(),
+            sets: (0..set_count).map(|_| Default::default()).collect(),
+            next_way: Box::default(),
             hasher: RandomState::default(),
         }
     }
@@ -46,24 +52,27 @@ impl TunQueues {
 
     /// Records that this worker has read the packet from its queue.
     pub fn record_read(&self, packet: &[u8], worker: usize) {
-        if let Some((slot, tag)) = self.find_slot(packet) {
-            let entry = tag | worker as u16;
-            // Other workers keep their copy of the cache line unless it is written.
-            if slot.load(Relaxed) != entry {
-                slot.store(entry, Relaxed);
-            }
+        let Some((set, tag)) = self.find_set(packet) else { return };
+        let entry = tag | worker as u16;
+        let own = set.iter().find(|slot| slot.load(Relaxed) & !QUEUE_MASK == tag);
+        let slot = own.or_else(|| set.get(self.next_way.fetch_add(1, Relaxed) % WAYS));
+        // Other workers keep their copy of the cache line unless it is written.
+        if let Some(slot) = slot.filter(|slot| slot.load(Relaxed) != entry) {
+            slot.store(entry, Relaxed);
         }
     }
 
     /// The queue to write the packet to. A new flow gets the worker's own.
     pub fn for_write(&self, packet: &[u8], worker: usize) -> &SyncDevice {
-        let known = self.find_slot(packet).map(|(slot, tag)| slot.load(Relaxed) ^ tag);
-        self.of_worker(known.filter(|queue| *queue <= QUEUE_MASK).map_or(worker, usize::from))
+        let known = self.find_set(packet).and_then(|(set, tag)| {
+            set.iter().map(|slot| slot.load(Relaxed) ^ tag).find(|queue| *queue <= QUEUE_MASK)
+        });
+        self.of_worker(known.map_or(worker, usize::from))
     }
 
     /// Like the kernel's hash, it is the same for both directions, and ignores the ports of a first fragment.
-    fn find_slot(&self, packet: &[u8]) -> Option<(&AtomicU16, u16)> {
-        if self.slots.is_empty() {
+    fn find_set(&self, packet: &[u8]) -> Option<(&[AtomicU16; WAYS], u16)> {
+        if self.sets.is_empty() {
             return None;
         }
         let (source, destination, _) = addresses(packet)?;
@@ -76,7 +85,7 @@ impl TunQueues {
         let hash = one.wrapping_add(other);
         // No tag is 0, which marks an empty slot.
         let tag = ((hash >> 48) as u16 & !QUEUE_MASK).max(QUEUE_MASK + 1);
-        Some((self.slots.get(hash as usize % SLOTS)?, tag))
+        Some((self.sets.get(hash as usize % (SLOTS / WAYS))?, tag))
     }
 }
 

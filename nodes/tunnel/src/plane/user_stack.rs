@@ -1,6 +1,7 @@
 //! The interface to the userspace TCP/IP stack, which replaces the kernel's on a machine without a
 //! TUN device.
 
+use super::barrier::Generation;
 use super::batch::Batch;
 use super::*;
 use crate::bounds::InBounds;
@@ -31,11 +32,20 @@ pub struct PacketPort {
     plane: Weak<Plane>,
     frame: Vec<u8>,
     batch: Batch,
+    /// When the batch was checked. It stays pending between calls, outside the gate.
+    checked: Generation,
+    gate: Gate,
 }
 
 impl PacketPort {
     pub(crate) fn new(plane: &Arc<Plane>) -> Self {
-        Self { plane: Arc::downgrade(plane), frame: Vec::new(), batch: Batch::default() }
+        Self {
+            plane: Arc::downgrade(plane),
+            frame: Vec::new(),
+            batch: Batch::default(),
+            checked: Generation::default(),
+            gate: plane.barrier.add_gate(),
+        }
     }
 
     /// Sends an IP packet of `length` bytes, which `write` fills in except for the TCP checksum.
@@ -56,7 +66,14 @@ impl PacketPort {
         if let (Some(()), Some(plane)) =
             (write_vnet_header(frame, segment_size), self.plane.upgrade())
         {
-            plane.seal(frame, &mut self.batch);
+            self.gate.run(|| {
+                plane.drop_if_outdated(&mut self.batch, self.checked);
+                self.checked = plane.barrier.generation();
+                plane.seal(frame, &mut self.batch);
+                if !plane.barrier.is_current(self.checked) {
+                    plane.flush(&mut self.batch);
+                }
+            });
         }
         written
     }
@@ -64,7 +81,21 @@ impl PacketPort {
     /// Sends the pending batch.
     pub fn flush(&mut self) {
         if let Some(plane) = self.plane.upgrade() {
-            plane.flush(&mut self.batch);
+            self.gate.run(|| {
+                plane.drop_if_outdated(&mut self.batch, self.checked);
+                plane.flush(&mut self.batch);
+            });
+        }
+    }
+}
+
+impl Plane {
+    /// An encrypted batch cannot be checked again, so it is lost if a change has overtaken it.
+    fn drop_if_outdated(&self, batch: &mut Batch, checked: Generation) {
+        if !self.barrier.is_current(checked)
+            && let Some((_, datagrams, segment_size)) = batch.take_datagrams()
+        {
+            self.drops.add(DropReason::SendFailed, datagrams.len().div_ceil(segment_size.max(1)));
         }
     }
 }

@@ -4,10 +4,14 @@ use rustix::event::{EventfdFlags, PollFd, PollFlags, Timespec, eventfd, poll};
 use rustix::io::Errno;
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 /// A signal that stops waiting threads.
-pub(crate) struct StopSignal(OwnedFd);
+pub(crate) struct StopSignal {
+    event: OwnedFd,
+    is_set: AtomicBool,
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum WaitResult {
@@ -18,13 +22,20 @@ pub(crate) enum WaitResult {
 
 impl StopSignal {
     pub fn new() -> io::Result<Self> {
-        Ok(Self(eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?))
+        let event = eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?;
+        Ok(Self { event, is_set: AtomicBool::new(false) })
     }
 
     /// Stops the threads that are waiting now, and all that wait later.
     pub fn signal(&self) {
         // This fails only after 2^64 calls.
-        let _ = rustix::io::write(&self.0, &1_u64.to_ne_bytes());
+        let _ = rustix::io::write(&self.event, &1_u64.to_ne_bytes());
+        self.is_set.store(true, Relaxed);
+    }
+
+    /// For a thread that is too busy to wait.
+    pub fn is_signalled(&self) -> bool {
+        self.is_set.load(Relaxed)
     }
 }
 
@@ -41,7 +52,7 @@ pub(crate) fn wait(
         let _ = poll(&mut [file_fd], timeout.as_ref());
         return WaitResult::Ready;
     };
-    let mut files = [file_fd, PollFd::new(&stop.0, PollFlags::IN)];
+    let mut files = [file_fd, PollFd::new(&stop.event, PollFlags::IN)];
     loop {
         match poll(&mut files, timeout.as_ref()) {
             Err(Errno::INTR) => {}
