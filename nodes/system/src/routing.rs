@@ -8,7 +8,8 @@ use std::io;
 use std::net::IpAddr;
 
 pub use crate::platform::{
-    DeviceRouting, MARK, block_routes, interface_to, purge_rules, release_rules, source_to,
+    DeviceRouting, MARK, block_routes, has_tunnel_routes, interface_to, purge_rules, release_rules,
+    source_to,
 };
 
 /// Where packets for a range go.

@@ -5,8 +5,8 @@ use clap::Parser;
 use clap::builder::FalseyValueParser;
 use cvlan_base::version;
 use cvlan_client::cvland::{
-    Daemon, RunMark, SearchMode, Variables, clean_up, release_other_block, remove_name_guard,
-    serve, watchdog,
+    Daemon, RunMark, SearchMode, Variables, clean_up, port_owner, release_other_block,
+    remove_name_guard, serve, watchdog,
 };
 use cvlan_client::names_mode::NamesMode;
 use cvlan_client::preferences::{InterfacePattern, OverlapMode, parse_ifname};
@@ -181,6 +181,7 @@ async fn run(args: &Args) -> Result<ExitCode> {
     let run_mark = RunMark::read(&args.state_dir, SystemTime::now());
     let _lock = store::lock_dir(&args.state_dir).context("--state-dir")?;
     if args.clean_up {
+        port_owner::check_no_other_daemon(args.listen_port)?;
         release_other_block(&args.state_dir, None).await;
         clean_up(&args.ifname, args.listen_port).await?;
         return Ok(ExitCode::SUCCESS);
@@ -189,6 +190,13 @@ async fn run(args: &Args) -> Result<ExitCode> {
         tokio::time::sleep(READY_TIMEOUT).await;
         daemon::ready();
     });
+    if !args.userspace {
+        tokio::select! {
+            biased;
+            () = port_owner::wait_for_other_daemon(args.listen_port) => {}
+            () = daemon::shutdown_signal() => return Ok(ExitCode::SUCCESS),
+        }
+    }
     address_book::open(&args.state_dir);
     let mut port = None;
     let published = || args.publish.iter().flat_map(|list| list.0.clone()).collect();

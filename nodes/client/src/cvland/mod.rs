@@ -24,6 +24,7 @@ mod name_guard;
 mod networks;
 mod overlap;
 mod own_networks;
+pub mod port_owner;
 mod preference_file;
 mod proof;
 mod relay;

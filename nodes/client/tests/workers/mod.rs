@@ -5,7 +5,9 @@ mod wireguard_go;
 use crate::namespaces::{ip, wait_for};
 use crate::{Config, Daemon, Machine, Request, change, connect, id, machines, web_page};
 use cvlan_testkit::TEST_TIMEOUT;
+use std::io::{BufRead, BufReader};
 use std::net::UdpSocket;
+use std::process::Stdio;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Instant;
 
@@ -80,6 +82,7 @@ fn no_packet_passes_after_a_revocation_is_acknowledged() {
         let flows: Vec<_> = (0..FLOWS).map(|number| flow(number, &a, &b)).collect();
         let is_done = &is_done;
         scope.spawn(move || {
+            // Real time: it only ends the flood after a failure, when the waits below have timed out.
             while !is_done.load(Relaxed) && started.elapsed() < TEST_TIMEOUT {
                 flows.iter().for_each(|[client, _]| _ = client.send(&[7; 1_200]));
             }
@@ -100,14 +103,25 @@ fn no_packet_passes_after_a_revocation_is_acknowledged() {
 #[test]
 fn a_second_daemon_gets_neither_the_port_nor_the_device() {
     let Some((a, b, _daemon_a, daemon_b)) = connected() else { return };
-    for (ifname, port, cause) in [("cvlan1", 51_820, "in use"), ("cvlan0", 51_821, "busy")] {
-        let dir = tempfile::tempdir().unwrap();
-        let second = Daemon::start_with(&a.netns, dir.path(), WORKERS, ifname, port);
-        let config = a.config("x.1", vec![b.peer(daemon_b.public_key(), &[])]);
-        let error = second.try_request(Request::Configure(Box::new(config))).unwrap_err();
-        assert!(error.contains(cause), "{error}");
-        assert_eq!(device_file(&a, "ls", "queues").matches("tx-").count(), usize::from(WORKERS));
-    }
+    let dir = tempfile::tempdir().unwrap();
+    let second = Daemon::start_with(&a.netns, dir.path(), WORKERS, "cvlan0", 51_821);
+    let config = a.config("x.1", vec![b.peer(daemon_b.public_key(), &[])]);
+    let error = second.try_request(Request::Configure(Box::new(config))).unwrap_err();
+    assert!(error.contains("busy"), "{error}");
+    assert_eq!(device_file(&a, "ls", "queues").matches("tx-").count(), usize::from(WORKERS));
+    drop(second);
+
+    // On the same port, it would remove the first daemon's rules.
+    let dir = tempfile::tempdir().unwrap();
+    let mut command = a.netns.command(env!("CARGO_BIN_EXE_cvland"));
+    command.arg("--ifname=cvlan1").env("CVLAN_LOG", "info");
+    command.arg("--state-dir").arg(dir.path()).arg("--socket").arg(dir.path().join("socket"));
+    let mut second = command.stderr(Stdio::piped()).spawn().unwrap();
+    let first_line = BufReader::new(second.stderr.take().unwrap()).lines().next();
+    second.kill().unwrap();
+    second.wait().unwrap();
+    assert!(first_line.unwrap().unwrap().contains("in use by another cvland"));
+    assert!(!command.arg("--clean-up").status().unwrap().success());
     a.netns.wait_until_reachable("10.77.0.2");
 }
 

@@ -54,7 +54,9 @@ pub use netlink::{interface_to, source_to};
 pub use nft::{FilterError, FilterTable, find_closed_firewall};
 pub use nft_watch::{RuleLoss, TableWatch};
 pub(crate) use route_feed::RouteFeed;
-pub use routing::{DeviceRouting, MARK, block_routes, purge_rules, release_rules};
+pub use routing::{
+    DeviceRouting, MARK, block_routes, has_tunnel_routes, purge_rules, release_rules,
+};
 pub use search_list::search_domains;
 pub use sock_diag::find_round_trip;
 pub use tailscale::{InputChain, read_tailnet};

@@ -479,6 +479,12 @@ pub fn release_rules(ifname: &str, port: u16) -> io::Result<()> {
     CaptureRouting::new(ifname, port).release()
 }
 
+/// Returns true if the table of this port has routes into a device. They vanish with a daemon's device.
+pub fn has_tunnel_routes(port: u16) -> bool {
+    let device = Netlink::open().and_then(|it| it.table_device(TABLE + u32::from(port), false));
+    device.is_ok_and(|device| device.is_some())
+}
+
 /// Removes everything that a killed process has left, including the rules that a successor would reuse.
 pub fn purge_rules(ifname: &str, port: u16) -> io::Result<()> {
     release_rules(ifname, port)?;
