@@ -39,7 +39,8 @@ async fn a_chain_passes_exactly_if_the_locked_machine_confirms_it() {
         (&routing, "192.168.7.200", "cannot"),
         (&routing, "subnet:192.168.7.0/24", "might not"),
     ] {
-        let health = Some(v1::Health { lock: Some(report.clone()), ..Default::default() });
+        let health =
+            Some(v1::Health { direct: 1, lock: Some(report.clone()), ..Default::default() });
         streams[0].send(Frame::Heartbeat(v1::Heartbeat { health, ..Default::default() })).await;
         let summary = format!("db {verdict} reach");
         for at in 0..3 {
