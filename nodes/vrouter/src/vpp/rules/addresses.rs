@@ -89,15 +89,22 @@ impl AddressPlan {
     }
 
     fn widest_prefix(&self, host: IpAddr, excluded: [Option<&IpAddr>; 2]) -> IpNet {
-        let fits = |prefix: &IpNet| {
-            self.ranges.iter().any(|range| range.contains(prefix))
-                && !excluded.into_iter().flatten().any(|other| prefix.contains(other))
-        };
-        let prefixes = std::iter::successors(Some(host.into()), IpNet::supernet).take_while(fits);
-        prefixes
-            .filter(|net| matchable_length(net) == net.prefix_len())
-            .last()
-            .unwrap_or(host.into())
+        let ranges = self.ranges.iter().filter(|range| range.contains(&host));
+        let Some(shortest) = ranges.map(IpNet::prefix_len).min() else { return host.into() };
+        let shared = excluded.into_iter().flatten().filter_map(|other| shared_bits(host, *other));
+        let length = shared.map(|bits| bits + 1).fold(shortest, u8::max);
+        let widest =
+            IpNet::new(host, length).and_then(|net| IpNet::new(host, matchable_length(&net)));
+        widest.map_or(host.into(), |net| net.trunc())
+    }
+}
+
+/// The length of the common prefix; `None` for different families.
+fn shared_bits(one: IpAddr, other: IpAddr) -> Option<u8> {
+    match (one, other) {
+        (IpAddr::V4(a), IpAddr::V4(b)) => Some((a.to_bits() ^ b.to_bits()).leading_zeros() as u8),
+        (IpAddr::V6(a), IpAddr::V6(b)) => Some((a.to_bits() ^ b.to_bits()).leading_zeros() as u8),
+        _ => None,
     }
 }
 
