@@ -47,6 +47,8 @@ struct Series {
 
 impl Plane {
     pub(super) fn incoming(&self, worker: usize) {
+        // A worker that gets no packet costs no memory for them.
+        self.socket_of(worker).wait_readable(&self.stop);
         let gate = self.barrier.add_gate();
         let (mut inbox, mut gro_batch) = (Inbox::default(), GroBatch::default());
         loop {

@@ -217,7 +217,13 @@ impl Socket {
         }
     }
 
+    /// Returns when a datagram is queued, or `stop` is signalled.
+    pub fn wait_readable(&self, stop: &StopSignal) {
+        wait(&self.socket, PollFlags::IN, Some(stop), None);
+    }
+
     /// Waits for datagrams. Returns false once `stop` is signalled.
+    #[inline(never)] // Its large stack frame would be touched by a worker that is still waiting.
     pub fn receive(&self, inbox: &mut Inbox, stop: &StopSignal) -> io::Result<bool> {
         inbox.arrivals.clear();
         if stop.is_signalled() {

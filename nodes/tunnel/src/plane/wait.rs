@@ -28,9 +28,9 @@ impl StopSignal {
 
     /// Stops the threads that are waiting now, and all that wait later.
     pub fn signal(&self) {
+        self.is_set.store(true, Relaxed);
         // This fails only after 2^64 calls.
         let _ = rustix::io::write(&self.event, &1_u64.to_ne_bytes());
-        self.is_set.store(true, Relaxed);
     }
 
     /// For a thread that is too busy to wait.
