@@ -51,10 +51,6 @@ impl RealVpp {
             .replace("prefix cvlan", &format!("prefix {prefix}"))
             .replace("/run/vpp", dir.to_str().unwrap())
             .replace("/etc/vpp", dir.to_str().unwrap());
-        if uplink.is_empty() {
-            // The worker would have no packets, and each API call waits for it to be scheduled.
-            settings = settings.replace("workers 1", "");
-        }
         for name in disabled {
             settings = settings.replace(&format!("plugin {name}_plugin.so {{ enable }}"), "");
         }

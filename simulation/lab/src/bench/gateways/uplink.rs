@@ -18,7 +18,7 @@ pub(super) const GATEWAY_MAC: [u8; 6] = [2, 0, 0, 0, 0, 2];
 pub(super) const DEVICES_ADDRESS: Ipv4Addr = Ipv4Addr::new(198, 18, 0, 3);
 pub(super) const DEVICES_MAC: [u8; 6] = [2, 0, 0, 0, 0, 3];
 pub(super) const GENERATOR_CORE: usize = 0;
-/// The manual's `startup.conf` puts VPP's worker there.
+/// The manual's `startup.conf` puts VPP's thread there.
 pub(super) const GATEWAY_CORE: usize = 1;
 
 pub(super) struct Uplink {
