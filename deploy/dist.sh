@@ -2,6 +2,7 @@
 # Builds the release files for each architecture that this host supports: deploy/dist.sh OUT [check|compile|package]
 # These are archives, packages, software bills of materials and checksums. The build is reproducible.
 # VERSION=0.6.1 names a release. Without it, the package version contains the date and the commit, and sorts before the release.
+# FAST=1 builds slower programs sooner, for a trial.
 # ARCH=x86_64 builds only the native architecture. RELEASE_KEY=FILE signs the files.
 # REPO_KEY=FILE and REPO_URL=URL add the packages to the apt and rpm repositories in OUT/repo. See docs/install.md.
 # The second argument runs one step. Only `compile` runs the code of dependencies, and it needs no key.
@@ -17,6 +18,8 @@ check() {
   done
   [ -z "${REPO_KEY-}${REPO_URL-}" ] || deploy/package/repo.sh "$out/repo"
   [[ ${VERSION-} =~ ^([0-9]+(\.[0-9]+)*)?$ ]] || { echo "VERSION=$VERSION: use numbers separated by dots, such as 0.6.1" >&2; exit 2; }
+  [[ ${FAST-} =~ ^1?$ ]] || { echo "FAST=$FAST: use FAST=1, or omit it" >&2; exit 2; }
+  [[ -z ${FAST-} || -z ${VERSION-} ]] || { echo "FAST=1 is for a trial, and VERSION names a release: omit one of them" >&2; exit 2; }
 }
 
 # Installs the cross toolchain: Rust's standard library, a C compiler, and an emulator to test the programs.
@@ -46,6 +49,7 @@ compile() {
     flags+=" --remap-path-prefix=$mapping" c_flags+=" -ffile-prefix-map=$mapping"
   done
   export CVLAN_VERSION=${VERSION-}
+  [ -z "${FAST-}" ] || export CARGO_PROFILE_RELEASE_{LTO=off,OPT_LEVEL=s,CODEGEN_UNITS=16}
 
   archs=()
   for arch in ${ARCH:-$native $([ "$native" = x86_64 ] && echo aarch64 || echo x86_64)}; do

@@ -11,7 +11,7 @@ Usage: deploy/container/dist.sh [NAME=VALUE…]              build the last comm
        deploy/container/dist.sh toolchain                  build only the image cvlan-toolchain
 
 Settings are arguments or environment variables:
-  VERSION, ARCH, RELEASE_KEY, NEXT_KEY, REPO_KEY, REPO_URL
+  VERSION, FAST, ARCH, RELEASE_KEY, NEXT_KEY, REPO_KEY, REPO_URL
                as for `make dist`: see docs/install.md. VERSION does not run `make soak`.
   TAG          the tag of the images (latest)
   TOOL         docker or podman (the first that responds)
@@ -96,7 +96,7 @@ run_container() { # STEP INPUT OPTION…
   # COPYFILE_DISABLE stops the tar of macOS from adding ._ files. In the background, the engine does not delay the traps.
   COPYFILE_DISABLE=1 tar -C "$work/input" -chf - "$input" |
     "$tool" run -i --name "$container" "$@" --tmpfs /input/keys \
-      -e "VERSION=${VERSION-}" -e "ARCH=${ARCH-}" -e "REPO_URL=${REPO_URL-}" -e "COMPRESSION=${COMPRESSION-}" \
+      -e "VERSION=${VERSION-}" -e "FAST=${FAST-}" -e "ARCH=${ARCH-}" -e "REPO_URL=${REPO_URL-}" -e "COMPRESSION=${COMPRESSION-}" \
       "$TOOLCHAIN" bash /usr/local/bin/dist-inside.sh "$step" &
   wait $! || { echo "The build failed: see above. dist/ is unchanged." >&2; exit 1; }
 }
@@ -141,7 +141,7 @@ for argument; do
   shift
   case ${argument%%=*} in
     "$argument") set -- "$@" "$argument" ;;
-    VERSION | ARCH | RELEASE_KEY | NEXT_KEY | REPO_KEY | REPO_URL | TAG | TOOL | NETWORK | CACHE | BASE_IMAGE | RUST_IMAGE | NODE_IMAGE | TOOLCHAIN)
+    VERSION | FAST | ARCH | RELEASE_KEY | NEXT_KEY | REPO_KEY | REPO_URL | TAG | TOOL | NETWORK | CACHE | BASE_IMAGE | RUST_IMAGE | NODE_IMAGE | TOOLCHAIN)
       export "${argument?}" ;;
     *) fail "${argument%%=*} is not a setting; --help lists them" ;;
   esac
