@@ -18,7 +18,7 @@ DENY = deploy/test/install.sh cargo-deny && . deploy/test/lib.sh && $(CARGO) den
 BINS := -p cvlan-controller -p cvlan-client -p cvlan-vrouter -p cvlan-cli
 
 .DEFAULT_GOAL := help
-.PHONY: help build release dist dist-images demo demo-ready cluster test changed soak t stress cc torture same lint lint-product check check-tidy check-rest fix bench sim gen docs picture sqlx released ui audit clean
+.PHONY: help build release dist dist-images demo demo-ready cluster test changed soak t stress cc torture same lint lint-product check check-tidy check-rest fix bench sim gen docs picture released ui audit clean
 
 # Each target works in a fresh clone: its prerequisites list everything that it needs.
 
@@ -33,7 +33,7 @@ release: ui ## build dist/cvlan-VERSION-linux-ARCH.tar.gz for this host's archit
 	@$(CARGO) build --release $(BINS) --bin cvlan-api --bin cvlanctl --bin cvlan-machine --bin vrouterd --bin vrouterctl
 	@deploy/release.sh $${CARGO_TARGET_DIR:-target}/release dist
 
-dist: ui ## build .deb and .rpm packages, archives, SBOMs and checksums in dist/; VERSION=0.6.1 names a release and runs `make soak` first, RELEASE_KEY=FILE signs it, REPO_KEY=FILE REPO_URL=URL add apt and rpm repositories
+dist: ui ## build .deb and .rpm packages, archives, SBOMs and checksums in dist/; FAST=1 optimises less, for a trial; VERSION=0.6.1 names a release and runs `make soak` first, RELEASE_KEY=FILE signs it, REPO_KEY=FILE REPO_URL=URL add apt and rpm repositories
 	@$(if $(VERSION),env -u VERSION -u MAKEFLAGS -u ONLY deploy/test/soak.sh)
 	@deploy/tools.sh cc dpkg-deb rpmbuild help2man jq openssl $(if $(REPO_KEY)$(REPO_URL),gpg gpg-agent apt-ftparchive createrepo_c)
 	@$(CARGO) cyclonedx --version >/dev/null 2>&1 || $(CARGO) install -q --locked cargo-cyclonedx
@@ -137,9 +137,6 @@ docs: build ## regenerate docs/openapi.json and the tables in docs/reference fro
 picture: build ui/node_modules/.stamp ## regenerate the pictures of the web UI in docs/images
 	@deploy/tools.sh chromium fonts-inter
 	@cd ui && $(NPM) run --silent screenshot
-
-sqlx: cc ## regenerate projections/.sqlx after a change of a PostgreSQL query or of its table
-	@CARGO=$(CARGO) deploy/sqlx.sh
 
 released: ui/node_modules/.stamp ## update the baseline of `buf breaking`; needs an entry in proto/FORMATS.md
 	@ui/node_modules/.bin/buf build -o proto/released.binpb

@@ -13,8 +13,8 @@
 //! Start reading at `session.rs`, then `stage.rs`. Deliberately absent: a pool (there is one
 //! writer).
 //!
-//! Queries with a fixed text use sqlx's macros, which check them against `.sqlx/` at compile time.
-//! The other statements are generated from the nouns' tables; a test prepares each on a real server.
+//! The tests check the SQL on a real server. They run each query with a fixed text, and prepare each
+//! statement that is generated from the nouns' tables.
 
 mod executor;
 mod schema;

@@ -41,15 +41,13 @@ pub(super) fn terminate_idle_writers(
     executor: &QueryExecutor,
     timeout: Duration,
 ) -> Result<usize, Error> {
-    let end = sqlx::query_scalar!(
+    let end = sqlx::query(
         "SELECT pg_terminate_backend(a.pid)
          FROM pg_locks l JOIN pg_stat_activity a ON a.pid = l.pid AND a.datname = current_database()
          WHERE l.locktype = 'advisory' AND l.granted AND l.database = a.datid
            AND l.classid = ($1::bigint >> 32)::oid AND l.objid = ($1 & 4294967295)::oid
            AND a.state <> 'active' AND a.state_change < clock_timestamp() - make_interval(secs => $2)",
-        WRITER_LOCK_KEY,
-        timeout.as_secs_f64()
-    );
+    ).bind(WRITER_LOCK_KEY).bind(timeout.as_secs_f64());
     Ok(executor.run(STATEMENT_TIMEOUT, end.fetch_all(conn))?.len())
 }
 
@@ -82,8 +80,7 @@ impl Session {
     pub(super) fn connect(executor: Arc<QueryExecutor>, url: &PostgresUrl) -> Result<Self, Error> {
         let options = url.options()?.application_name("cvlan");
         let mut conn = executor.run(CONNECT_TIMEOUT, async move { options.connect().await })?;
-        let encoding =
-            sqlx::query_scalar!(r#"SELECT current_setting('server_encoding') AS "encoding!""#);
+        let encoding = sqlx::query_scalar::<_, String>("SELECT current_setting('server_encoding')");
         let encoding = executor.run(STATEMENT_TIMEOUT, encoding.fetch_one(&mut conn))?;
         // SQL_ASCII accepts any bytes.
         if !["UTF8", "SQL_ASCII"].contains(&encoding.as_str()) {
@@ -127,7 +124,7 @@ impl Session {
     pub(super) fn lock(&mut self) -> Result<bool, Error> {
         let Self { conn, executor, .. } = self;
         let lock =
-            sqlx::query_scalar!(r#"SELECT pg_try_advisory_lock($1) AS "locked!""#, WRITER_LOCK_KEY);
+            sqlx::query_scalar::<_, bool>("SELECT pg_try_advisory_lock($1)").bind(WRITER_LOCK_KEY);
         let locked = executor.run(STATEMENT_TIMEOUT, lock.fetch_one(&mut *conn))?;
         if !locked {
             terminate_idle_writers(conn, executor, WRITER_TIMEOUT)?;
@@ -147,8 +144,7 @@ impl Session {
     }
 
     fn has_meta(&mut self) -> Result<bool, Error> {
-        let exists =
-            sqlx::query_scalar!(r#"SELECT to_regclass('cvlan.meta') IS NOT NULL AS "exists!""#);
+        let exists = sqlx::query_scalar("SELECT to_regclass('cvlan.meta') IS NOT NULL");
         self.executor.run(STATEMENT_TIMEOUT, exists.fetch_one(&mut self.conn))
     }
 
@@ -157,7 +153,8 @@ impl Session {
         let exists = self.has_meta()?;
         let schema = match exists {
             true => {
-                let schema = sqlx::query_scalar!("SELECT schema FROM cvlan.meta WHERE one = 1");
+                let schema =
+                    sqlx::query_scalar::<_, i64>("SELECT schema FROM cvlan.meta WHERE one = 1");
                 self.executor.run(STATEMENT_TIMEOUT, schema.fetch_optional(&mut self.conn))?
             }
             false => None,
@@ -190,11 +187,14 @@ impl Session {
 
     /// Reads `meta`, which also serves as this writer's heartbeat.
     pub(super) fn read_meta(&mut self) -> Result<Checkpoint, Error> {
-        let read = sqlx::query!("SELECT epoch, seq, audit_from FROM cvlan.meta WHERE one = 1");
-        let row = self.executor.run(STATEMENT_TIMEOUT, read.fetch_one(&mut self.conn))?;
-        let seq = |n: i64| Seq(u64::try_from(n).unwrap_or_default());
-        self.audit_from = seq(row.audit_from);
-        Ok(Checkpoint { epoch: Epoch(row.epoch.try_into().unwrap_or_default()), seq: seq(row.seq) })
+        let read = sqlx::query_as::<_, (Vec<u8>, i64, i64)>(
+            "SELECT epoch, seq, audit_from FROM cvlan.meta WHERE one = 1",
+        );
+        let (epoch, seq, audit_from) =
+            self.executor.run(STATEMENT_TIMEOUT, read.fetch_one(&mut self.conn))?;
+        let to_seq = |n: i64| Seq(u64::try_from(n).unwrap_or_default());
+        self.audit_from = to_seq(audit_from);
+        Ok(Checkpoint { epoch: Epoch(epoch.try_into().unwrap_or_default()), seq: to_seq(seq) })
     }
 
     pub(super) fn fold(&mut self, state: &State, events: &[&Event]) -> Result<Checkpoint, Error> {
@@ -248,14 +248,9 @@ impl Session {
     /// until the transaction ends.
     fn fence(&mut self, to: Checkpoint, audit_from: Seq) -> Result<(), Error> {
         let from = self.checkpoint;
-        let moved = sqlx::query!(
+        let moved = sqlx::query(
             "UPDATE cvlan.meta SET epoch = $1, seq = $2, audit_from = $3 WHERE epoch = $4 AND seq = $5",
-            to.epoch.0.as_slice(),
-            int(to.seq.0),
-            int(audit_from.0),
-            from.epoch.0.as_slice(),
-            int(from.seq.0)
-        );
+).bind(to.epoch.0.as_slice()).bind(int(to.seq.0)).bind(int(audit_from.0)).bind(from.epoch.0.as_slice()).bind(int(from.seq.0));
         match self.executor.run(STATEMENT_TIMEOUT, moved.execute(&mut self.conn))?.rows_affected() {
             1 => Ok(()),
             _ => Err(Error::Fenced),

@@ -19,9 +19,7 @@ use cvlan_core::id::Checkpoint;
 use cvlan_proto::v1::Event;
 use cvlan_testkit::TEST_TIMEOUT;
 use sqlx::postgres::PgRow;
-use sqlx::{
-    AssertSqlSafe, Column, ConnectOptions, Executor, PgConnection, Row, SqlSafeStr, TypeInfo,
-};
+use sqlx::{AssertSqlSafe, Column, ConnectOptions, PgConnection, Row, TypeInfo};
 use std::cell::RefCell;
 use std::path::Path;
 use std::sync::Arc;
@@ -142,15 +140,6 @@ impl TestClient {
         query: impl FnOnce(&mut PgConnection, &QueryExecutor) -> Result<T, Error>,
     ) -> T {
         query(&mut self.conn.borrow_mut(), &self.executor).unwrap()
-    }
-
-    /// The types of a query's parameters and columns, as sqlx's macros store them.
-    pub(crate) fn describe(&self, sql: &str) -> serde_json::Value {
-        let conn = &mut *self.conn.borrow_mut();
-        let describe = conn.describe(AssertSqlSafe(sql.to_owned()).into_sql_str());
-        let described =
-            self.executor.run(TEST_TIMEOUT, describe).unwrap_or_else(|e| panic!("{sql}: {e}"));
-        serde_json::to_value(described).unwrap()
     }
 
     pub(crate) fn number(&self, sql: &str) -> i64 {

@@ -94,24 +94,6 @@ fn every_statement_prepares() {
 }
 
 #[test]
-fn stored_queries_match_the_schema() {
-    let Some(database) = Database::new() else { return };
-    database.target().rebuild(&State::default(), World::new(1, 0).checkpoint()).unwrap();
-    let client = database.client();
-    let files = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/.sqlx")).unwrap();
-    let mut count = 0;
-    for file in files {
-        let stored = std::fs::read(file.unwrap().path()).unwrap();
-        let stored: serde_json::Value = serde_json::from_slice(&stored).unwrap();
-        let sql = stored["query"].as_str().unwrap();
-        let remedy = "update the tables in deploy/sqlx.sh, and run `make sqlx`";
-        assert_eq!(client.describe(sql), stored["describe"], "{sql}: {remedy}");
-        count += 1;
-    }
-    assert!(count >= 10, "only {count} queries are stored");
-}
-
-#[test]
 fn standby_takes_over_when_writer_disconnects() {
     let Some(database) = Database::new() else { return };
     let world = World::new(3, 120);
