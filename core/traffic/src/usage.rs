@@ -51,7 +51,7 @@ pub fn usage(
     usage_of(&Evaluator::new(snapshot, recording, now_ms))
 }
 
-/// Like [`usage`], for an administrator who looks for rules to delete. A young record shows no rule as unused.
+/// Like [`usage`], for an administrator who looks for rules to delete. It marks the results of a young record as too early.
 pub fn review(
     snapshot: PolicySnapshot<'_>,
     recording: &Recording,
@@ -69,7 +69,7 @@ pub fn review(
     let unused = evaluator.rules.iter().zip(&mut items).filter(|(_, item)| item.state == UNUSED);
     for (live, item) in unused {
         if is_all_young || young.iter().any(|cvlan| endpoints.has_destination(live, *cvlan)) {
-            UNKNOWN.clone_into(&mut item.state);
+            item.too_early = Some(true);
             item.detail = format!("flow logs have been on for less than {RECORD_MIN_DAYS} days");
         } else if live.rule.effect == Effect::Allow {
             item.needs_review = Some(true);
@@ -100,6 +100,7 @@ fn usage_of(evaluator: &Evaluator<'_>) -> Vec<v1::RuleUsage> {
             connections: tally.connections,
             detail,
             needs_review: None,
+            too_early: None,
         }
     });
     rules.collect()

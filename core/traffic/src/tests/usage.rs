@@ -75,8 +75,8 @@ fn only_an_allow_rule_without_traffic_for_a_week_needs_a_review() {
     let lab = ["lab".to_owned()];
 
     for (started, age_ms, expected) in [
-        (&cvlans[..], WEEK_MS - 1, "unknown used unknown unknown unknown"),
-        (&lab[..], WEEK_MS - 1, "unused used review unknown review"),
+        (&cvlans[..], WEEK_MS - 1, "early used early early early"),
+        (&lab[..], WEEK_MS - 1, "unused used review early review"),
         (&cvlans[..], WEEK_MS, "unused used review review review"),
         (&[][..], 1, "unused used review review review"),
     ] {
@@ -89,7 +89,11 @@ fn only_an_allow_rule_without_traffic_for_a_week_needs_a_review() {
             ..Default::default()
         };
         let found = review(company.snapshot(), &company.recording, &coverage, 0);
-        let states = found.iter().map(|it| if it.needs_review() { "review" } else { &*it.state });
+        let states = found.iter().map(|it| match (it.needs_review(), it.too_early()) {
+            (true, _) => "review",
+            (_, true) => "early",
+            _ => &*it.state,
+        });
         assert_eq!(Vec::from_iter(states).join(" "), expected, "{started:?}, {age_ms}");
     }
 }

@@ -210,7 +210,7 @@ async fn an_offline_reporter_keeps_its_gap_when_it_is_deleted_or_flow_logs_end()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_time_before_the_switch_is_a_gap_and_a_young_or_lost_record_makes_usage_unknown() {
+async fn the_time_before_the_switch_is_a_gap_but_only_a_lost_store_makes_usage_unknown() {
     let controller = Controller::new().await;
     let admin = controller.admin().await;
     machines(&admin).await;
@@ -218,8 +218,9 @@ async fn the_time_before_the_switch_is_a_gap_and_a_young_or_lost_record_makes_us
     let controller = controller.restart().await;
     let admin = controller.admin().await;
     let usage = admin.get("/tenants/acme/policy/usage").await.expect(200).json();
-    let young = "unknown flow logs have been on for less than 7 days";
+    let young = "unused flow logs have been on for less than 7 days";
     assert_eq!(rows(&usage["rules"], "/state /detail"), [young]);
+    assert_eq!(usage["rules"][0]["tooEarly"], true);
     let coverage = &usage["coverage"];
     assert_eq!(rows(&coverage["starts"], "/cvlan"), ["prod"]);
     assert_eq!(rows(&coverage["gaps"], "/name /cause"), ["prod off"]);

@@ -36,7 +36,7 @@ const USAGE: Noun<RuleUsage> = Noun {
     key: |usage| usage.rule.clone(),
     columns: columns! { |usage|
         "name": usage.rule,
-        "usage": usage.state,
+        "usage": if usage.too_early() { "unknown" } else { usage.state.as_str() }.to_owned(),
         "last": usage.last_used_at,
         "connections": usage.connections,
         "conversations" wide: usage.conversations,

@@ -208,7 +208,7 @@ export interface PolicyUsage {
 /** RuleUsage sums the recorded conversations that a rule matches. */
 export interface RuleUsage {
   rule: string;
-  /** used, unused, or unknown if it covers traffic that was not observed, or was recorded for less than a week. */
+  /** used, unused, or unknown if it covers traffic that was not observed. */
   state: string;
   lastUsedAt?: string | undefined;
   conversations: number;
@@ -216,5 +216,9 @@ export interface RuleUsage {
   /** For display, one sentence. */
   detail: string;
   /** Present for an unused allow rule. A deny rule without attempts still protects, and needs no review. */
-  needsReview?: boolean | undefined;
+  needsReview?:
+    | boolean
+    | undefined;
+  /** Present if `unused` rests on less than a week of flow logs. Such a rule is displayed as unknown. */
+  tooEarly?: boolean | undefined;
 }

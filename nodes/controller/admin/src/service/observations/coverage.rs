@@ -182,7 +182,9 @@ impl Coverage {
 /// reporter began to record.
 fn describe_gap(gap: &Gap, timeline: &Timeline) -> v1::FlowGap {
     let first = timeline.entries(SubjectKey::Node(gap.reporter)).first();
-    let recorded = Window { since_ms: first.map_or(0, |it| it.since_ms), until_ms: u64::MAX };
+    // Reporters date their own gaps in whole seconds.
+    let since_ms = first.map_or(0, |it| it.since_ms - it.since_ms % 1000);
+    let recorded = Window { since_ms, until_ms: u64::MAX };
     Gap { time: gap.time.intersection(recorded).unwrap_or(gap.time), ..gap.clone() }
         .to_proto(timeline)
 }
