@@ -114,7 +114,11 @@ impl Socket {
         set_ip_mtu_discover(&socket, Ipv4PathMtuDiscovery::DONT)?;
         if is_ipv6 {
             set_ipv6_mtu_discover(&socket, Ipv6PathMtuDiscovery::DONT)?;
-            setsockopt(&socket, Ipv6DontFrag, &false)?;
+            match setsockopt(&socket, Ipv6DontFrag, &false) {
+                // An emulator or a sandbox may lack the option, which is then off.
+                Ok(()) | Err(nix::errno::Errno::ENOPROTOOPT) => {}
+                Err(error) => return Err(error.into()),
+            }
         }
         // Without the privilege to force the size, the system's limit applies.
         if set_socket_recv_buffer_size_force(&socket, BUFFER_BYTES).is_err() {
