@@ -47,7 +47,7 @@ drop_reasons! {
     Replayed = "replayed": "A transport message is a duplicate, or is behind the replay window. A few are normal when paths change.",
     InvalidPacket = "invalid_packet": "The inner packet is not a valid IP packet.",
     Locked = "locked": "The machine's lock lacks the peer's key, or the packet's source or destination address.",
-    NotOffered = "not_offered": "The packet is outside the routes that the machine offers, or in an exit node's own network.",
+    NotOffered = "not_offered": "The destination is outside this machine's offered routes, or on an exit node's local network.",
     SourceNotAllowed = "source_not_allowed": "The inner source address is not in the peer's allowed IPs.",
     Filtered = "filtered": "The access rules denied the packet.",
     NoRoute = "no_route": "No peer has the destination address.",

@@ -12,43 +12,14 @@
 
 use crate::clock::clock;
 use crate::datagram::Destination;
-use crate::plane::{Output, Plane, RunningPlane, Socket, Start, Verdict};
+use crate::plane::{Outlet, Output, Plane, RunningPlane, Socket, Start, Switch};
 use crate::source_address::{HubEndpoints, SourceAddresses};
 use crate::{
     Config, DropReason, MTU, Offloads, Patch, Peer, PeerStats, PrefixTable, PublicKey, TunnelError,
-    Volume, Workers,
+    Workers,
 };
 use std::collections::BTreeMap;
-use std::sync::{Arc, Weak};
-
-/// Decides how to forward packets. Each packet's source address has been verified against the
-/// sending peer.
-pub trait Switch: Clone + Send + Sync + 'static {
-    /// Returns the verdict for an IP packet. Several threads call it for every packet, so it must not block.
-    fn pass(&self, packet: &[u8]) -> Verdict;
-
-    /// Counts further packets of the same flow, which the hub forwards on the verdict of `packet`.
-    fn count(&self, _packet: &[u8], _further: Volume) {}
-
-    /// Called when the hub comes up. Until it goes down, responses too slow for [`Switch::pass`]
-    /// can be sent through the outlet.
-    fn connect(&self, outlet: Outlet) {
-        drop(outlet);
-    }
-}
-
-/// Injects packets that the gateway itself originates.
-#[derive(Clone)]
-pub struct Outlet(Weak<Plane>);
-
-impl Outlet {
-    /// Sends an IP packet to the peer that owns its destination address.
-    pub fn send(&self, packet: &[u8]) {
-        if let Some(plane) = self.0.upgrade() {
-            plane.inject(packet, None);
-        }
-    }
-}
+use std::sync::Arc;
 
 /// Forwards WireGuard traffic between the peers of one CVLAN.
 pub struct Hub<S: Switch> {
@@ -56,6 +27,7 @@ pub struct Hub<S: Switch> {
     listen_port: u16,
     switch: S,
     workers: Workers,
+    offloads: Offloads,
     location: HubEndpoints,
     prefixes: PrefixTable,
     running: Option<Running>,
@@ -67,16 +39,29 @@ struct Running {
     peers: BTreeMap<PublicKey, Peer>,
 }
 
-impl<S: Switch> Hub<S> {
+impl<S: Switch + Clone> Hub<S> {
     /// Creates a hub with one worker, initially down.
     pub fn new(private_key: [u8; 32], listen_port: u16, switch: S) -> Self {
-        let (location, prefixes) = Default::default();
+        let (offloads, location, prefixes) = Default::default();
         let workers = Workers::ONE;
-        Self { private_key, listen_port, switch, workers, location, prefixes, running: None }
+        Self {
+            private_key,
+            listen_port,
+            switch,
+            workers,
+            offloads,
+            location,
+            prefixes,
+            running: None,
+        }
     }
 
     pub fn with_workers(self, workers: Workers) -> Self {
         Self { workers, ..self }
+    }
+
+    pub fn with_offloads(self, offloads: Offloads) -> Self {
+        Self { offloads, ..self }
     }
 
     /// Returns when no packet can pass on an earlier verdict of the switch. The hub's own changes do that themselves.
@@ -175,22 +160,17 @@ impl<S: Switch> Hub<S> {
             called.set_hub_endpoints(&self.location);
             let socket = Socket::bind(port, None, called.clone())
                 .map_err(|source| TunnelError::Port { port, source })?;
-            let switch = self.switch.clone();
-            let counter = self.switch.clone();
             let plane = Plane::start(Start {
                 private_key: self.private_key,
                 mtu: MTU,
                 socket,
-                output: Output::Switch(
-                    Box::new(move |packet| switch.pass(packet)),
-                    Box::new(move |packet, further| counter.count(packet, further)),
-                ),
+                output: Output::Switch(Box::new(self.switch.clone())),
                 transport: None,
-                offloads: Offloads::default(),
+                offloads: self.offloads,
                 workers: self.workers,
+                uses_common_epoch: self.location.is_shared_with_vpp,
                 name: format!("gateway{port}"),
             })?;
-            plane.plane.use_common_epoch(self.location.is_shared_with_vpp);
             plane.plane.prefixes_set(self.prefixes.clone());
             self.switch.connect(Outlet(Arc::downgrade(&plane.plane)));
             self.running = Some(Running { plane, called, peers: BTreeMap::new() });

@@ -101,13 +101,13 @@ pub use filter::{
     Dropped, Filter, FilterMember, FilterMemory, FilterReport, FlowRecorder, FlowScope, Port,
     RuleCount, SAVED_TABLE_BYTES_MAX, SavedTableError,
 };
-pub use hub::{Hub, Outlet, Switch};
+pub use hub::Hub;
 pub use lock::Lock;
 pub use packet::{DnsFlow, IdentKind, IdentMessage, SshFlow, Volume};
 pub use peer_transport::{RelayInbox, RelayPort};
 pub use plane::{
     DevicePort, DnsHook, EXIT_RESOLVER, ExitDns, ExitDnsPort, IdentHook, IdentPort, LockDrop,
-    PacketPort, UserStack, Verdict,
+    Outlet, PacketPort, Switch, UserStack, Verdict,
 };
 pub use prefix_table::{PrefixAction, PrefixTable};
 pub use read_mostly::ReadMostly;
@@ -196,6 +196,18 @@ impl Offloads {
             *offload = false;
         }
         Ok(offloads)
+    }
+}
+
+/// Parses the comma-separated names of the offloads to disable.
+impl std::str::FromStr for Offloads {
+    type Err = String;
+
+    fn from_str(names: &str) -> Result<Self, String> {
+        let names = names.split(',').map(str::trim).filter(|name| !name.is_empty());
+        Self::without(names).map_err(|name| {
+            format!("unknown offload {name:?}; choose from {}", Self::NAMES.join(", "))
+        })
     }
 }
 

@@ -174,6 +174,7 @@ impl WireGuard {
                 transport: Some(self.transport.clone()),
                 offloads: self.device.offloads.and(self.offloads),
                 workers: self.device.workers,
+                uses_common_epoch: false,
                 name: self.device.ifname.clone(),
             })?;
             plane.plane.set_timestamp_floor(self.timestamp_floor);

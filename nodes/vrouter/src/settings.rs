@@ -11,7 +11,7 @@ use crate::vpp::VppSettings;
 use anyhow::{Context, Result, anyhow, ensure};
 use cvlan_base::gateway::GATEWAYS_MAX;
 use cvlan_link::settings::check_path;
-use cvlan_tunnel::Workers;
+use cvlan_tunnel::{Offloads, Workers};
 use serde::Deserialize;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -54,6 +54,10 @@ pub struct RawSettings {
     /// It does not affect VPP [default: auto]
     #[arg(long, env = "CVLAN_WORKERS", value_name = "NUMBER")]
     pub workers: Option<String>,
+    /// Comma-separated offloads to disable: udp-send, udp-receive. Some kernels and drivers corrupt
+    /// offloaded packets. It does not affect VPP
+    #[arg(long, env = "CVLAN_OFFLOADS_OFF", value_name = "NAMES")]
+    pub offloads_off: Option<String>,
     /// API socket of a VPP 24.10 to use as the data plane, such as /run/vpp/api.sock. Without it,
     /// vrouterd forwards packets itself
     #[arg(long, env = "CVLAN_VPP", value_name = "FILE")]
@@ -92,6 +96,7 @@ pub struct Settings {
     pub backup_dns_endpoint: Option<Endpoint>,
     /// The workers of each gateway on the software data plane.
     pub workers: Workers,
+    pub offloads: Offloads,
     /// The VPP data plane; `None` selects the software data plane.
     pub vpp: Option<VppSettings>,
 }
@@ -118,6 +123,8 @@ impl RawSettings {
         let workers = self.workers.or(file.workers).map_or(Ok(Workers::automatic()), |text| {
             text.parse().map_err(|fault| anyhow!("--workers {text:?}: {fault}"))
         })?;
+        let offloads_off = self.offloads_off.or(file.offloads_off).unwrap_or_default();
+        let offloads = offloads_off.parse().map_err(|fault| anyhow!("--offloads-off: {fault}"))?;
         let state_dir = self.state_dir.or(file.state_dir).unwrap_or_else(|| STATE_DIR.into());
         let socket = self.socket.or(file.socket).unwrap_or_else(|| SOCKET.into());
         let vpp_socket = vpp.as_ref().map(|vpp| &vpp.socket);
@@ -136,6 +143,7 @@ impl RawSettings {
             dns,
             backup_dns_endpoint,
             workers,
+            offloads,
             vpp,
         })
     }
@@ -247,11 +255,16 @@ mod tests {
     fn flags_override_the_file_and_unknown_keys_are_reported() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("vrouter.yaml");
-        std::fs::write(&file, "endpoint: a.example:7\nstate-dir: /file\nworkers: 3\n").unwrap();
+        std::fs::write(
+            &file,
+            "endpoint: a.example:7\nstate-dir: /file\nworkers: 3\noffloads-off: udp-send\n",
+        )
+        .unwrap();
         let flags = RawSettings { state_dir: Some("/flag".into()), ..RawSettings::default() };
         let settings = flags.clone().settings(Some(&file)).unwrap();
         assert_eq!(settings.endpoint.to_string(), "a.example:7");
         assert_eq!(settings.workers.count(), 3);
+        assert_eq!(settings.offloads, Offloads { udp_send: false, ..Offloads::default() });
         assert_eq!(
             (settings.state_dir, settings.socket, settings.join_token),
             ("/flag".into(), SOCKET.into(), None)

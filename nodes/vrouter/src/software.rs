@@ -6,8 +6,8 @@ use crate::gateway_plane::GatewayPlane;
 use crate::switch::CvlanSwitch;
 use cvlan_link::network_map::SharedMap;
 use cvlan_tunnel::{
-    Config, DropReason, Filter, FilterReport, Hub, HubEndpoints, Patch, PeerStats, PrefixTable,
-    PublicKey, TunnelError, Workers,
+    Config, DropReason, Filter, FilterReport, Hub, HubEndpoints, Offloads, Patch, PeerStats,
+    PrefixTable, PublicKey, TunnelError, Workers,
 };
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,13 +22,18 @@ pub struct Software {
     /// Upstream resolvers for names outside the CVLANs.
     resolvers: Resolvers,
     workers: Workers,
+    offloads: Offloads,
     /// Each gateway with several workers holds a clone.
     parallel_gateways: Arc<()>,
 }
 
 impl Software {
     pub fn new(resolvers: Resolvers, workers: Workers) -> Self {
-        Self { resolvers, workers, parallel_gateways: Arc::default() }
+        Self { resolvers, workers, ..Self::default() }
+    }
+
+    pub fn with_offloads(self, offloads: Offloads) -> Self {
+        Self { offloads, ..self }
     }
 }
 
@@ -45,7 +50,9 @@ impl SoftwareGateway {
         let is_parallel = Arc::strong_count(&software.parallel_gateways) <= PARALLEL_GATEWAYS_MAX;
         let workers = if is_parallel { software.workers } else { Workers::ONE };
         Self {
-            hub: Hub::new(private_key, listen_port, switch.clone()).with_workers(workers),
+            hub: Hub::new(private_key, listen_port, switch.clone())
+                .with_workers(workers)
+                .with_offloads(software.offloads),
             switch,
             _parallel: is_parallel.then(|| software.parallel_gateways.clone()),
         }

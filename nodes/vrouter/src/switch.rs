@@ -146,23 +146,22 @@ impl CvlanSwitch {
         }
         own
     }
-}
 
-impl Switch for CvlanSwitch {
-    fn pass(&self, packet: &[u8]) -> Verdict {
-        let Some(to) = destination(packet) else { return Verdict::Drop };
-        let table = self.table.read();
+    /// Returns the verdict for a packet, or why to reject it. The flow logs count `volume`.
+    fn decide(&self, table: &Table, packet: &[u8], volume: Volume) -> Result<Verdict, Unreachable> {
+        let Some(to) = destination(packet) else { return Ok(Verdict::Drop) };
         if !table.may_send(packet, to) {
-            return self.reject(&table, packet, Unreachable::Prohibited);
+            return Err(Unreachable::Prohibited);
         }
 
-        let filtered = |verdict: Verdict| match table.allows(self.network_map(), packet) {
-            true => verdict,
-            false => self.reject(&table, packet, Unreachable::Prohibited),
-        };
+        let filtered =
+            |verdict: Verdict| match table.allows_series(self.network_map(), packet, volume) {
+                true => Ok(verdict),
+                false => Err(Unreachable::Prohibited),
+            };
         if table.owners.contains_key(&to) {
             return match filtered(Verdict::Forward) {
-                Verdict::Forward if self.dns.receive_response(packet) => Verdict::Drop,
+                Ok(Verdict::Forward) if self.dns.receive_response(packet) => Ok(Verdict::Drop),
                 verdict => verdict,
             };
         }
@@ -170,16 +169,16 @@ impl Switch for CvlanSwitch {
         if is_own
             && let Some(reply) = echo_reply(packet).or_else(|| vouch(self.network_map(), packet))
         {
-            return Verdict::Reply(reply);
+            return Ok(Verdict::Reply(reply));
         }
         if is_own && let Some(verdict) = self.dns.handle_packet(packet) {
-            return verdict;
+            return Ok(verdict);
         }
         if table.is_broadcast_or_multicast(to) {
-            return Verdict::Drop;
+            return Ok(Verdict::Drop);
         }
         if table.is_rejected(to) {
-            return self.reject(&table, packet, Unreachable::Network);
+            return Err(Unreachable::Network);
         }
         if table.is_behind_peer(to) {
             return filtered(Verdict::Forward);
@@ -196,7 +195,19 @@ impl Switch for CvlanSwitch {
             (false, true) => Unreachable::Host,
             (false, false) => Unreachable::Network,
         };
-        self.reject(&table, packet, reason)
+        Err(reason)
+    }
+}
+
+impl Switch for CvlanSwitch {
+    fn pass(&self, packet: &[u8]) -> Verdict {
+        let table = self.table.read();
+        let decided = self.decide(&table, packet, Volume::of(packet));
+        decided.unwrap_or_else(|reason| self.reject(&table, packet, reason))
+    }
+
+    fn pass_again(&self, packet: &[u8]) -> Verdict {
+        self.decide(&self.table.read(), packet, Volume::ZERO).unwrap_or(Verdict::Drop)
     }
 
     fn count(&self, packet: &[u8], further: Volume) {

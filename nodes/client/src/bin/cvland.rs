@@ -88,7 +88,13 @@ struct Args {
     mtu: u16,
     /// Comma-separated offloads to disable: udp-send, udp-receive, tun-tcp, tun-udp. Some kernels
     /// and drivers corrupt offloaded packets; disabling offloads makes the tunnel slower
-    #[arg(long, env = "CVLAN_OFFLOADS_OFF", value_name = "NAMES", default_value = "", hide_default_value = true, value_parser = parse_offloads)]
+    #[arg(
+        long,
+        env = "CVLAN_OFFLOADS_OFF",
+        value_name = "NAMES",
+        default_value = "",
+        hide_default_value = true
+    )]
     offloads_off: Offloads,
     /// Number of workers that encrypt and decrypt, from 1 to 64. `auto` is one for each usable core, up to 8.
     /// Userspace mode always has one
@@ -146,13 +152,6 @@ struct Args {
     /// variable [default: HTTPS_PROXY, except for hosts in NO_PROXY]
     #[arg(long, env = "CVLAN_PROXY", hide_env_values = true, value_name = "URL")]
     proxy: Option<String>,
-}
-
-fn parse_offloads(names: &str) -> Result<Offloads> {
-    let names = names.split(',').map(str::trim).filter(|name| !name.is_empty());
-    Offloads::without(names).map_err(|name| {
-        anyhow::anyhow!("unknown offload {name:?}; choose from {}", Offloads::NAMES.join(", "))
-    })
 }
 
 pub(crate) fn main() -> ExitCode {

@@ -5,7 +5,7 @@ use crate::noise::{SendPermit, Session};
 use std::sync::Arc;
 
 /// Linux limits a GSO packet to this many segments and to the size of an IPv6 UDP datagram.
-const DATAGRAMS_MAX: usize = 64;
+pub(super) const DATAGRAMS_MAX: usize = 64;
 pub(super) const BYTES_MAX: usize = 65_487;
 
 /// All datagrams except the last have the size of the first.

@@ -54,11 +54,18 @@ impl Plane {
         let _ = self.commands.send(Command::UseCommonEpoch(is_common));
     }
 
-    pub(super) fn control(&self, handshakes: Handshakes, commands: &Receiver<Command>) {
+    pub(super) fn control(
+        &self,
+        handshakes: Handshakes,
+        uses_common_epoch: bool,
+        commands: &Receiver<Command>,
+    ) {
+        let mut timestamps = Tai64nClock::default();
+        timestamps.uses_common_epoch = uses_common_epoch;
         let mut control = Control {
             plane: self,
             handshakes,
-            timestamps: Tai64nClock::default(),
+            timestamps,
             requested: VecDeque::new(),
             batch: Batch::default(),
             gate: self.barrier.add_gate(),

@@ -1,30 +1,14 @@
 //! A hub's path: from one peer to another, encrypted again in the receive buffer.
 
-use super::batch::{BYTES_MAX, Recipient};
+use super::batch::Recipient;
 use super::incoming::Decrypted;
+use super::run::Run;
 use super::*;
 use crate::bounds::InBounds;
 use crate::noise::{HEADER_BYTES, SendPermit, Session, TAG_BYTES};
 use crate::packet::{Content, addresses, content, later_fragments};
+use std::borrow::Cow;
 use std::net::IpAddr;
-use std::ops::Range;
-
-/// Adjacent encrypted datagrams for one peer. Only the last may be shorter than `segment_size`.
-struct Run {
-    recipient: Recipient,
-    datagrams: Range<usize>,
-    segment_size: usize,
-}
-
-impl Run {
-    fn continues_with(&self, session: &Arc<Session>, datagram: &Range<usize>) -> bool {
-        Arc::ptr_eq(&self.recipient.permit.session, session)
-            && self.datagrams.end == datagram.start
-            && self.datagrams.len().is_multiple_of(self.segment_size)
-            && datagram.len() <= self.segment_size
-            && self.datagrams.len() + datagram.len() <= BYTES_MAX
-    }
-}
 
 /// The verdict on consecutive packets of one connection.
 struct NextHop {
@@ -55,7 +39,7 @@ impl Plane {
     /// Asks the hub's switch for a verdict, re-encrypts the packets in place and forwards them.
     /// Packets that arrived in one batch leave in one batch.
     pub(super) fn forward(&self, socket: &Socket, buffer: &mut [u8], decrypted: &[Decrypted]) {
-        let Output::Switch(pass, count) = &self.output else { return };
+        let Output::Switch(switch) = &self.output else { return };
         let now_ms = self.now_ms();
         let mut next_hop: Option<NextHop> = None;
         let mut runs: Vec<Run> = Vec::new();
@@ -63,11 +47,11 @@ impl Plane {
             let bytes = buffer.in_bounds(packet.clone());
             if next_hop.as_ref().is_none_or(|it| index > it.last) {
                 let Some((_, to, _)) = addresses(bytes) else { continue };
-                let Some(peer) = self.next_hop(pass, bytes, to) else { continue };
+                let Some(peer) = self.next_hop(switch.pass(bytes), to) else { continue };
                 let later = decrypted.get(index + 1..).unwrap_or_default();
                 let further = same_connection(bytes, later, buffer);
                 if further.packets > 0 {
-                    count(bytes, further);
+                    switch.count(bytes, further);
                 }
                 let session = peer.channel.current(now_ms);
                 next_hop = Some(NextHop { peer, session, last: index + further.packets as usize });
@@ -79,40 +63,36 @@ impl Plane {
             };
 
             let range = plaintext.start - HEADER_BYTES..plaintext.end + TAG_BYTES;
-            if !runs.last().is_some_and(|run| run.continues_with(session, &range)) {
+            // Only a peer's latest run can grow, which keeps its packets in order.
+            let latest = runs.iter().rposition(|run| Arc::ptr_eq(&run.recipient.peer, peer));
+            let open = latest.filter(|at| runs.get(*at).is_some_and(|it| it.fits(session, &range)));
+            if open.is_none() {
                 // A GSO packet gains nothing from waiting.
-                if runs.last().is_some_and(|run| run.datagrams.len() > run.segment_size) {
+                if runs.last().is_some_and(Run::has_adjacent_datagrams) {
                     self.send_runs(socket, &mut runs, buffer, now_ms);
                 }
                 let permit = SendPermit::try_acquire(session).unwrap_or_else(|| {
                     self.send_runs(socket, &mut runs, buffer, now_ms);
                     SendPermit::acquire(session)
                 });
-                runs.push(Run {
-                    recipient: Recipient { peer: peer.clone(), permit },
-                    datagrams: range.start..range.start,
-                    segment_size: range.len(),
-                });
+                runs.push(Run::new(Recipient { peer: peer.clone(), permit }, &range));
             }
+            let at = open.unwrap_or(runs.len() - 1);
             let counter = session.reserve_counters(1).ok_or(DropReason::NoSession);
             let sealed =
                 counter.and_then(|it| session.seal(it, buffer.in_bounds_mut(range.clone())));
-            match sealed {
-                Ok(()) => runs.last_mut().into_iter().for_each(|run| run.datagrams.end = range.end),
-                Err(reason) => self.drops.add(reason, 1),
+            match (sealed, runs.get_mut(at)) {
+                (Ok(()), Some(run)) => run.add(range),
+                (Ok(()), None) => self.drops.add(DropReason::Internal, 1),
+                (Err(reason), _) => self.drops.add(reason, 1),
             }
         }
         self.send_runs(socket, &mut runs, buffer, now_ms);
     }
 
     /// The peer to forward a packet to, if any.
-    fn next_hop(
-        &self,
-        pass: &dyn Fn(&[u8]) -> Verdict,
-        packet: &[u8],
-        to: IpAddr,
-    ) -> Option<Arc<PeerState>> {
-        let peer = match pass(packet) {
+    fn next_hop(&self, verdict: Verdict, to: IpAddr) -> Option<Arc<PeerState>> {
+        let peer = match verdict {
             Verdict::Forward => self.peers().by_address(to).cloned().ok_or(DropReason::NoRoute),
             Verdict::ForwardTo(key) => self.peer(&key).ok_or(DropReason::NoRoute),
             Verdict::Reply(response) => {
@@ -135,19 +115,21 @@ impl Plane {
             }
             singles.clear();
         };
-        for Run { recipient: Recipient { peer, .. }, datagrams, segment_size } in runs.iter() {
-            let datagrams = buffer.in_bounds(datagrams.clone());
-            match peer.destination() {
-                _ if datagrams.is_empty() => continue,
-                Destination::Address(at) if datagrams.len() == *segment_size => {
-                    singles.push((at, datagrams))
+        for run in runs.iter() {
+            let peer = &run.recipient.peer;
+            let datagrams = run.datagrams(buffer);
+            let bytes = datagrams.len();
+            match (peer.destination(), datagrams) {
+                _ if bytes == 0 => continue,
+                (Destination::Address(at), Cow::Borrowed(single)) if bytes == run.segment_size => {
+                    singles.push((at, single))
                 }
-                _ => {
+                (_, datagrams) => {
                     flush(&mut singles);
-                    self.send(socket, peer, datagrams, *segment_size, DatagramKind::Data);
+                    self.send(socket, peer, &datagrams, run.segment_size, DatagramKind::Data);
                 }
             }
-            peer.record_sent(datagrams.len(), true, now_ms);
+            peer.record_sent(bytes, true, now_ms);
         }
         flush(&mut singles);
         runs.clear();

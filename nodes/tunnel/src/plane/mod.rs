@@ -26,8 +26,10 @@ mod ident_hook;
 mod incoming;
 mod outgoing;
 mod peers;
+mod run;
 mod socket;
 mod steering;
+mod switch;
 #[cfg(test)]
 mod tests;
 mod tun_queues;
@@ -41,6 +43,7 @@ pub use exit_dns::{EXIT_RESOLVER, ExitDns, ExitDnsPort};
 pub use ident_hook::{IdentHook, IdentPort};
 pub(crate) use peers::PeerState;
 pub(crate) use socket::Socket;
+pub use switch::{Outlet, Switch, Verdict};
 pub(crate) use tun_queues::TunQueues;
 pub use user_stack::{PacketPort, UserStack};
 
@@ -77,31 +80,14 @@ use wait::StopSignal;
 /// Maximum number of relayed packets queued for decryption; more are dropped.
 const RELAYED_MAX: usize = 512;
 
-/// A hub's verdict on a packet.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Verdict {
-    /// Forward to the peer that owns the destination address.
-    Forward,
-    /// Forward to this peer, regardless of the destination.
-    ForwardTo(PublicKey),
-    /// Send this reply instead.
-    Reply(Vec<u8>),
-    Drop,
-}
-
 /// Where decrypted packets go.
 pub(crate) enum Output {
     Device(TunQueues),
     /// Userspace mode, without a TUN device.
     Stack(Arc<dyn UserStack>),
     /// A hub: back to the peers.
-    Switch(Pass, Count),
+    Switch(Box<dyn Switch>),
 }
-
-/// Returns the verdict for a packet.
-pub(crate) type Pass = Box<dyn Fn(&[u8]) -> Verdict + Send + Sync>;
-/// Counts the packets that were forwarded on the verdict of this one.
-pub(crate) type Count = Box<dyn Fn(&[u8], Volume) + Send + Sync>;
 
 /// The state shared by the threads.
 pub(crate) struct Plane {
@@ -167,6 +153,8 @@ pub(crate) struct Start {
     pub transport: Option<Arc<PeerTransport>>,
     pub offloads: Offloads,
     pub workers: Workers,
+    /// See [`Plane::use_common_epoch`]. Timestamps never go back, so the first one must have the right epoch.
+    pub uses_common_epoch: bool,
     /// The interface name shown by `wg show`.
     pub name: String,
 }
@@ -192,7 +180,17 @@ impl PeerView {
 
 impl Plane {
     pub fn start(start: Start) -> Result<RunningPlane, TunnelError> {
-        let Start { private_key, mtu, socket, output, transport, offloads, workers, name } = start;
+        let Start {
+            private_key,
+            mtu,
+            socket,
+            output,
+            transport,
+            offloads,
+            workers,
+            uses_common_epoch,
+            name,
+        } = start;
         let failed = |error: io::Error| TunnelError::WireGuard(error.to_string());
         let further_sockets = socket.share_port(workers);
         let workers = Workers::new(1 + further_sockets.len());
@@ -239,7 +237,10 @@ impl Plane {
             });
             thread.map(|thread| running.threads.push(thread)).map_err(failed)
         };
-        spawn("control", Box::new(move |plane| plane.control(handshakes, &received)))?;
+        spawn(
+            "control",
+            Box::new(move |plane| plane.control(handshakes, uses_common_epoch, &received)),
+        )?;
         for worker in 0..workers.count() {
             spawn("incoming", Box::new(move |plane| plane.incoming(worker)))?;
         }
@@ -318,7 +319,7 @@ impl Plane {
     /// Sets the active GSO and GRO offloads.
     pub fn offloads_set(&self, offloads: Offloads) {
         self.sockets().for_each(|socket| socket.set_gro(offloads.udp_receive));
-        self.sends_segments.store(offloads.udp_send, Relaxed);
+        self.sends_segments.store(offloads.udp_send && self.socket.has_gso, Relaxed);
         let supports_udp_gso = self.tun_queues().is_some_and(|it| it.of_worker(0).udp_gso());
         self.merges_tcp.store(offloads.tun_tcp, Relaxed);
         self.merges_udp.store(offloads.tun_udp && supports_udp_gso, Relaxed);

@@ -254,7 +254,7 @@ impl Plane {
 
     /// Evaluates a staged packet again, after a change.
     fn still_allows(&self, peer: &Arc<PeerState>, packet: &[u8]) -> bool {
-        let Output::Switch(pass, _) = &self.output else {
+        let Output::Switch(switch) = &self.output else {
             // The flow logs have counted the packet already.
             let allows = |filter: &Arc<Filter>| {
                 filter.allows_outbound_series(packet, Volume::ZERO, &peer.key, self.now_ms())
@@ -264,7 +264,14 @@ impl Plane {
         };
         let has_sender =
             addresses(packet).is_some_and(|(source, ..)| self.peers().by_address(source).is_some());
-        has_sender && matches!(pass(packet), Verdict::Forward | Verdict::ForwardTo(_))
+        has_sender
+            && match switch.pass_again(packet) {
+                Verdict::Forward => addresses(packet).is_some_and(|(_, to, _)| {
+                    self.peers().by_address(to).is_some_and(|owner| owner.key == peer.key)
+                }),
+                Verdict::ForwardTo(key) => key == peer.key,
+                Verdict::Reply(_) | Verdict::Drop => false,
+            }
     }
 }
 

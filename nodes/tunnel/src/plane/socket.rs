@@ -38,6 +38,8 @@ pub(crate) struct Socket {
     socket: UdpSocket,
     state: UdpSocketState,
     is_ipv6: bool,
+    /// Linux before 4.18 would send a GSO packet as one long datagram.
+    pub has_gso: bool,
     mark: Option<u32>,
     pub called: SourceAddresses,
     /// While this is set, a send does not wait for space in the buffer.
@@ -127,7 +129,8 @@ impl Socket {
         if set_socket_send_buffer_size_force(&socket, BUFFER_BYTES).is_err() {
             let _ = set_socket_send_buffer_size(&socket, BUFFER_BYTES);
         }
-        Ok(Self { socket, state, is_ipv6, mark, called, is_urgent: AtomicBool::default() })
+        let has_gso = state.max_gso_segments() > 1;
+        Ok(Self { socket, state, is_ipv6, has_gso, mark, called, is_urgent: AtomicBool::default() })
     }
 
     pub fn port(&self) -> u16 {
@@ -150,6 +153,8 @@ impl Socket {
         let mut transmit =
             Transmit { destination, ecn: None, contents: bytes, segment_size, src_ip: source };
         match self.transmit(&transmit) {
+            // Another source address could select a path with GSO, but the peer expects this one.
+            Err(error) if segment_size.is_some() && is_gso_error(&error) => Err(error),
             // The source address may have been removed from this machine.
             Err(error) if source.is_some() && error.kind() != ErrorKind::WouldBlock => {
                 transmit.src_ip = None;

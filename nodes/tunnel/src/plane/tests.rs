@@ -1,10 +1,11 @@
 //! Tests of a running data plane, with the other side of the tunnel simulated over UDP.
 
+use super::incoming::Decrypted;
 use super::*;
 use crate::Consent;
 use crate::message::{Message, OwnKey};
-use crate::noise::Incoming;
 use crate::noise::kit::{Side, address, key, sealed};
+use crate::noise::{HEADER_BYTES, Incoming, TAG_BYTES};
 use crate::source_address::SourceAddresses;
 use cvlan_base::policy::access::Access;
 use cvlan_testkit::{TEST_TIMEOUT, until_blocking};
@@ -16,18 +17,116 @@ fn packet(from: u8, to: u8, length: u8) -> [u8; 20] {
     [0x45, 0, 0, length, 0, 0, 0, 0, 64, 253, 0, 0, 10, 0, 0, from, 10, 0, 0, to]
 }
 
+pub(super) struct ForwardAll;
+
+impl Switch for ForwardAll {
+    fn pass(&self, _: &[u8]) -> Verdict {
+        Verdict::Forward
+    }
+}
+
 fn start_plane(name: &str) -> RunningPlane {
+    start_hub(name, ForwardAll)
+}
+
+fn start_hub(name: &str, switch: impl Switch) -> RunningPlane {
     Plane::start(Start {
         private_key: [2; 32],
         mtu: 1_420,
         socket: Socket::bind(0, None, SourceAddresses::default()).unwrap(),
-        output: Output::Switch(Box::new(|_| Verdict::Forward), Box::new(|_, _| ())),
+        output: Output::Switch(Box::new(switch)),
         transport: None,
         offloads: Offloads::default(),
         workers: Workers::new(4),
+        uses_common_epoch: false,
         name: format!("{name}{}", std::process::id()),
     })
     .unwrap()
+}
+
+/// The peer with the key `[n; 32]` and the address 10.0.0.n, with a session.
+struct Connected {
+    socket: UdpSocket,
+    session: Arc<crate::noise::Session>,
+}
+
+impl Connected {
+    fn new(plane: &Plane, n: u8) -> Self {
+        plane.patch(&[], [(key(n), vec![format!("10.0.0.{n}/32").parse().unwrap()])].into_iter());
+        let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
+        socket.connect(("127.0.0.1", plane.socket.port())).unwrap();
+        socket.set_read_timeout(Some(TEST_TIMEOUT)).unwrap();
+        let mut side = Side::new(n, key(2));
+        let mut response = [0; 92];
+        side.initiate(1);
+        socket.send(&side.outbox.remove(0)).unwrap();
+        socket.recv(&mut response).unwrap();
+        let incoming = Incoming { datagram: &response, source: address(7), queue_length: 0 };
+        side.receive(incoming, 2).unwrap();
+        socket.send(&side.outbox.remove(0)).unwrap();
+        until_blocking("the hub's session", || {
+            plane.peer(&key(n)).unwrap().channel.current(plane.now_ms()).ok_or(String::new())
+        });
+        Self { socket, session: side.channel.current(2).unwrap() }
+    }
+
+    /// Returns the plaintext of the next transport message that is no keepalive.
+    fn receive(&self) -> Vec<u8> {
+        let mut datagram = [0; 2_000];
+        loop {
+            let length = self.socket.recv(&mut datagram).unwrap();
+            let length = self.session.open(&mut datagram[..length]).unwrap();
+            if length > 0 {
+                return datagram[HEADER_BYTES..][..length].to_vec();
+            }
+        }
+    }
+}
+
+#[test]
+fn a_hub_keeps_the_order_and_size_of_each_peers_packets_in_a_mixed_batch() {
+    let running = start_plane("cvm");
+    let plane = &running.plane;
+    let receivers = [3, 4].map(|n| (n, Connected::new(plane, n)));
+    // More of one size than a GSO packet holds, then a shorter one and a longer one.
+    let lengths = [32; 130].into_iter().chain([64, 64, 32, 64, 96, 32, 32]);
+    let mut buffer = Vec::new();
+    let mut decrypted = Vec::new();
+    for (number, length) in lengths.enumerate() {
+        for (to, _) in &receivers {
+            buffer.extend([0; HEADER_BYTES]);
+            let start = buffer.len();
+            buffer.extend(packet(1, *to, length));
+            buffer.resize(start + usize::from(length), number as u8);
+            decrypted
+                .push(Decrypted { packet: start..buffer.len(), plaintext: start..buffer.len() });
+            buffer.extend([0; TAG_BYTES]);
+        }
+    }
+    let sent = buffer.clone();
+    plane.forward(&plane.socket, &mut buffer, &decrypted);
+
+    for (it, (_, receiver)) in decrypted.iter().zip(receivers.iter().cycle()) {
+        assert_eq!(receiver.receive(), sent[it.packet.clone()]);
+    }
+    assert_eq!(plane.drops.read(), []);
+}
+
+struct Panicking;
+
+impl Switch for Panicking {
+    fn pass(&self, _: &[u8]) -> Verdict {
+        panic!("a planted fault")
+    }
+}
+
+#[test]
+fn the_panic_of_one_worker_fails_the_whole_data_plane() {
+    let running = start_hub("cvp", Panicking);
+    let peer = Connected::new(&running.plane, 1);
+    assert!(!running.plane.is_failed());
+    peer.socket.send(&sealed(&peer.session, &packet(1, 9, 20))).unwrap();
+    until_blocking("the failure", || running.plane.is_failed().then_some(()).ok_or(String::new()));
 }
 
 #[test]
@@ -226,4 +325,33 @@ fn a_packet_that_waits_for_a_session_is_dropped_if_its_sender_is_removed_meanwhi
     plane.send_staged(&peer, &mut batch::Batch::default());
     let staged = Vec::from_iter(peer.take_staged().into_iter().map(|it| it.frame));
     assert!(matches!(&staged[..], [frame] if frame.ends_with(&packet(4, 1, 20))), "{staged:?}");
+}
+
+/// Forwards new packets, and sends those of 10.0.0.3 to another exit node when it is asked again.
+struct ChangedExit;
+
+impl Switch for ChangedExit {
+    fn pass(&self, _: &[u8]) -> Verdict {
+        panic!("the flow logs would count a staged packet again")
+    }
+
+    fn pass_again(&self, packet: &[u8]) -> Verdict {
+        Verdict::ForwardTo(key(if packet[15] == 3 { 4 } else { 1 }))
+    }
+}
+
+#[test]
+fn a_packet_that_waits_for_a_session_is_counted_once_and_never_takes_a_former_path() {
+    let running = start_hub("cvx", ChangedExit);
+    let plane = &running.plane;
+    let peer_of = |n: u8| (key(n), vec![format!("10.0.0.{n}/32").parse().unwrap()]);
+    plane.patch(&[], [1, 3, 4].map(peer_of).into_iter());
+    let peer = plane.peer(&key(1)).unwrap();
+    plane.inject(&packet(3, 9, 20), Some(&peer));
+    plane.inject(&packet(4, 9, 20), Some(&peer));
+    plane.wait_for_workers();
+
+    plane.send_staged(&peer, &mut batch::Batch::default());
+    let staged = Vec::from_iter(peer.take_staged().into_iter().map(|it| it.frame));
+    assert!(matches!(&staged[..], [frame] if frame.ends_with(&packet(4, 9, 20))), "{staged:?}");
 }

@@ -147,7 +147,7 @@ mod tests {
         let start = |n: u8| {
             let socket = Socket::bind(0, None, SourceAddresses::default()).unwrap();
             let name = format!("{name}{n}");
-            let output = Output::Switch(Box::new(|_| Verdict::Drop), Box::new(|_, _| ()));
+            let output = Output::Switch(Box::new(crate::plane::tests::ForwardAll));
             let (transport, offloads, mtu) = (None, Offloads::default(), 1_420);
             let private_key = [n; 32];
             let workers = Workers::new(4);
@@ -159,6 +159,7 @@ mod tests {
                 transport,
                 offloads,
                 workers,
+                uses_common_epoch: false,
                 name,
             })
             .unwrap()

@@ -84,7 +84,10 @@ async fn execute(cli: Cli) -> Result<ExitCode> {
             vpp.wait_for_uplink().await;
             run(&settings, vpp).await
         }
-        None => run(&settings, Software::new(settings.resolvers(), settings.workers)).await,
+        None => {
+            let software = Software::new(settings.resolvers(), settings.workers);
+            run(&settings, software.with_offloads(settings.offloads)).await
+        }
     };
     Ok(match exit? {
         Exit::Requested => ExitCode::SUCCESS,

@@ -294,7 +294,8 @@ fn access_rules_drop_packets_between_peers() {
     let why = DestUnreachableHeader::FilterProhibited;
     assert_eq!(icmp.icmp_type(), Icmpv4Type::DestinationUnreachable(why));
     assert_eq!(switch.filter_report().dropped.len(), 1);
-    assert_eq!(switch.drops()[0].0, cvlan_tunnel::DropReason::Filtered);
+    assert_eq!(switch.pass_again(&udp("10.9.0.3", "10.9.0.2")), Verdict::Drop);
+    assert_eq!(switch.drops(), [(cvlan_tunnel::DropReason::Filtered, 1)]);
     // A router beyond the exit node reports an error from a private address.
     for (quoted, passes) in [("8.8.8.8", true), ("8.8.4.4", false)] {
         let mut error = Vec::new();

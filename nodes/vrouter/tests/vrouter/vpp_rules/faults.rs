@@ -165,5 +165,7 @@ fn check_failovers(planes: [Plane; 2]) {
     first.kill_vpp();
     wait_for_role(&second, true);
     streams.assert_filtered("a crash of the active VPP");
+    // On a busy host, the streams keep the queues so full that every ping would time out.
+    drop(streams);
     ann.netns.wait_until_reachable("bob");
 }

@@ -115,6 +115,15 @@ impl Device {
     }
 }
 
+impl Drop for Device {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            // Its endpoint and last handshake show which vrouter it has followed.
+            let _ = self.netns.command("wg").args(["show", &self.phone.device]).status();
+        }
+    }
+}
+
 pub struct Office<'a> {
     pub lab: &'a Lab,
     controller: Controller<'a>,
