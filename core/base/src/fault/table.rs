@@ -165,7 +165,7 @@ pub const FAULT_KINDS: &[FaultKind] = &[
         severity: Severity::Major,
         listed: Listed::IfRouted,
         title: "Forwarding blocked",
-        meaning: "A subnet router or exit node cannot forward packets, for example because its firewall drops them.",
+        meaning: "A subnet router or exit node cannot forward packets, for example because its firewall drops them or IPv6 forwarding is disabled.",
         remedy: "Run `cvlancli status` on the machine, which names the cause.",
     },
     FaultKind {
@@ -261,7 +261,7 @@ pub const FAULT_KINDS: &[FaultKind] = &[
         severity: Severity::Warning,
         listed: Listed::Always,
         title: "Lock differs",
-        meaning: "The lock file lacks a key or an address of a listed peer, or of this machine. The machine refuses that traffic.",
+        meaning: "The lock file lacks a key or an address of a listed peer, or of this machine. The machine refuses the affected packets.",
         remedy: "If that change was intended, correct `/etc/cvlan-lock/lock`.",
     },
     FaultKind {

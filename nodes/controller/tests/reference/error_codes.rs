@@ -3,7 +3,7 @@
 #[rustfmt::skip]
 pub const ERROR_CODES: &[(&str, &[u16], &str)] = &[
     ("address_changed", &[409], "The address that a plan gave a node is in use. Plan again."),
-    ("address_invalid", &[400], "A node's address is malformed, outside its CVLAN or not assignable. Or a cluster member's or a relay's is not a reachable HOST:PORT."),
+    ("address_invalid", &[400], "A node's address is malformed, outside its CVLAN or not assignable. For a cluster member or a relay: the address is not a reachable HOST:PORT."),
     ("address_unavailable", &[409], "Another node has the address, or a token reserves it. In a settings file, it may also be outside its CVLAN."),
     ("addresses_exhausted", &[409], "The CVLAN's range has no free address."),
     ("already_bootstrapped", &[409], "The cluster is already initialised."),

@@ -130,7 +130,7 @@ metrics! {
     gauge "cvlan_postgres_writer" []
         "1 if this controller writes the PostgreSQL view.";
     gauge "cvlan_provisioning_keys_expiring" ["tenant"]
-        "API keys and trusts for provisioning users that expire within 14 days, have expired without a replacement, or are missing.";
+        "Provisioning keys and trusts that expire within 14 days or have expired unreplaced, plus providers that lack one.";
     gauge "cvlan_raft_applied_index" []
         "Index of the last entry applied here.";
     gauge "cvlan_raft_committed_index" []
