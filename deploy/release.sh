@@ -51,7 +51,7 @@ for program in cvlanctl cvlancli vrouterctl; do
   # zsh loads the file at the first completion, which the file must also perform.
   echo "if [[ \${funcstack[1]} == _$program ]]; then _clap_dynamic_completer_$program \"\$@\"; fi" >>"$tree/$zsh/_$program"
 done
-install -m 644 README.md CHANGELOG.md LICENSE "$tree/share/doc/cvlan"
+install -m 644 README.md CHANGELOG.md SECURITY.md LICENSE "$tree/share/doc/cvlan"
 install -m 644 docs/*.md docs/openapi.json "$tree/share/doc/cvlan/docs"
 install -m 644 docs/adr/*.md "$tree/share/doc/cvlan/docs/adr"
 install -m 644 docs/reference/*.md "$tree/share/doc/cvlan/docs/reference"

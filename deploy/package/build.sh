@@ -45,7 +45,7 @@ build_tree() { # NAME UNITS PROGRAMS
   for unit in $2 $([ "$1" != cvlan ] || echo "${helper_units[@]}") $([ "$1" != cvlan-controller ] || echo cvlan-backup-host.{service,timer} cvlan-relay.service); do
     sed 's|/usr/local/bin|/usr/bin|' "$work/archive/lib/systemd/system/$unit" >"$tree/usr/lib/systemd/system/$unit"
   done
-  install -m 644 "$work/archive/share/doc/cvlan/"{README.md,CHANGELOG.md} "$tree/usr/share/doc/$1"
+  install -m 644 "$work/archive/share/doc/cvlan/"{README.md,CHANGELOG.md,SECURITY.md} "$tree/usr/share/doc/$1"
   install -m 644 "$work/archive/share/doc/cvlan/LICENSE" "$tree/usr/share/doc/$1/copyright"
   if [ "$1" = cvlan-controller ]; then
     install -D -m 644 -t "$tree/usr/share/cvlan/install" "$install/"*
