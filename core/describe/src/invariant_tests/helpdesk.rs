@@ -155,7 +155,9 @@ impl Model {
     fn check_node(&mut self, before: &State, old: &Node, new: &Node) -> Result<(), String> {
         let role = old.owner.and_then(|id| before.users.get(&id)).map(|it| it.role);
         require(role == Some(Role::Basic), "changed a node that no basic user owns")?;
-        require(old.tags.is_empty() || new.status == Status::Disabled, "gave access to a server")?;
+        let is_cut_off = new.status == Status::Disabled
+            || (new.status == Status::OwnerDisabled && old.status != Status::Disabled);
+        require(old.tags.is_empty() || is_cut_off, "gave access to a server")?;
         let identity =
             |it: &Node| (it.name.to_string(), it.tags.to_vec(), it.owner, it.ipv4, it.wg_key);
         require(identity(old) == identity(new), "changed what rules match")?;

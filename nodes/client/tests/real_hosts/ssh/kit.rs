@@ -142,6 +142,8 @@ impl Office<'_> {
         let ssh = ssh.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
         let mut session = OpenSession(Running(ssh));
         session.assert_open();
+        // After a revocation, the tunnel answers a retransmission with a reset. sshd then exits as after any disconnect.
+        self.host.wait_for("! ss -Htno state established '( sport = :22 )' | grep 'timer:(on'");
         session
     }
 
