@@ -7,7 +7,7 @@ use super::agent::AgentPaths;
 use super::files::{close_connection, run_command};
 use super::journal::SshdLog;
 use super::pam::{HookListener, PamRequest, PamStep};
-use super::processes::Descendants;
+use super::processes::{Descendants, poll_descendants, scan_descendants};
 use super::session::SessionAccess;
 use super::sshd::{Offer, Settings, Sshd};
 use super::unseen_limits;
@@ -87,6 +87,8 @@ pub(super) struct Connection {
     refreshed_at: Instant,
     hooks: HookListener,
     sshd: Child,
+    /// The session's processes when its access was last confirmed.
+    commands: Descendants,
     log: Option<SshdLog>,
     report: Option<JoinHandle<Result<()>>>,
 }
@@ -128,6 +130,7 @@ impl Connection {
             hooks,
             log: SshdLog::join_host_unit(&sshd),
             sshd,
+            commands: Descendants::default(),
             report: None,
         })
     }
@@ -136,10 +139,10 @@ impl Connection {
     pub async fn run(mut self) -> bool {
         if let Err(error) = self.supervise().await {
             tracing::warn!("closing the connection of {}: {error:#}", self.ends.client.ip());
-            let commands = Descendants::find();
+            self.commands.add(&scan_descendants());
             close_connection();
             let _ = timeout(EXIT_TIMEOUT, self.sshd.wait()).await;
-            commands.hang_up();
+            self.commands.hang_up();
         } else if !self.has_session && Settings::read().await.is_err() {
             return false;
         }
@@ -164,7 +167,14 @@ impl Connection {
         loop {
             let is_ordinary = self.has_session && self.account.is_none();
             tokio::select! {
-                _ = self.sshd.wait() => return Ok(()),
+                _ = self.sshd.wait() => {
+                    // The tunnel resets a revoked connection that has data in flight, so sshd may notice first.
+                    if self.has_session && !is_ordinary {
+                        self.refresh().await;
+                        ensure!(self.is_allowed(), "its access has ended");
+                    }
+                    return Ok(());
+                }
                 hook = self.hooks.accept() => {
                     let mut hook = hook?;
                     let request = hook.read().await?;
@@ -173,8 +183,10 @@ impl Connection {
                     hook.reply(verdict).await;
                 }
                 () = sleep(POLL_INTERVAL), if !is_ordinary => {
+                    let commands = poll_descendants();
                     self.refresh().await;
                     ensure!(self.is_refused && !self.has_session || self.is_allowed(), "its access has ended");
+                    self.commands.replace(&commands);
                 }
             }
         }

@@ -142,8 +142,6 @@ impl Office<'_> {
         let ssh = ssh.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
         let mut session = OpenSession(Running(ssh));
         session.assert_open();
-        // After a revocation, the tunnel answers a retransmission with a reset. sshd then exits as after any disconnect.
-        self.host.wait_for("! ss -Htno state established '( sport = :22 )' | grep 'timer:(on'");
         session
     }
 
@@ -156,6 +154,19 @@ impl Office<'_> {
             let has_cause = ssh["detail"].as_str().unwrap_or("").contains(cause);
             if ssh["server"] == state && has_cause { Ok(()) } else { Err(ssh.to_string()) }
         });
+    }
+
+    /// Waits until a supervisor has a handle for both commands of [`Self::open`]. Returns its process id.
+    #[track_caller]
+    pub fn wait_for_supervision(&self, account: &str) -> String {
+        let script = format!(
+            "for name in sleep cat; do
+               found=$(grep -lsx \"Pid:.$(pgrep -u {account} -nx $name)\" /dev/null \\
+                 $(pgrep -f '^[^ ]* service ssh-accept' | sed 's|.*|/proc/&/fdinfo/*|'))
+               [ -n \"$found\" ] || exit 1
+             done; echo $found | cut -d/ -f3"
+        );
+        self.host.wait_for(&script).trim().to_owned()
     }
 
     /// Waits on the server, because a revoked client may get no further packet.

@@ -272,6 +272,7 @@ fn own_name_opens_only_the_owners_account_in_soak() {
         office.assert_refusal(laptop, "deploy", IPV4);
         office.assert_refusal(&site.gw, "ann", IPV4);
         let _session = office.open("ann");
+        office.wait_for_supervision("ann");
         office.controller.ctl("-t acme user disable ann");
         office.wait_for_end("ann");
     });
@@ -282,10 +283,19 @@ fn every_revocation_ends_a_session(office: &mut Office) {
     let check = |revoke: &dyn Fn() -> String| {
         until_blocking("a login", || office.log_in(laptop, "deploy", IPV4));
         let _session = office.open("deploy");
+        office.wait_for_supervision("deploy");
         revoke();
         office.wait_for_end("deploy");
     };
     check(&|| host.run("cvlancli ssh off"));
+    host.run("cvlancli ssh on");
+    // sshd exits first, as it does when the tunnel resets its connection.
+    check(&|| {
+        let supervisor = office.wait_for_supervision("deploy");
+        host.run(&format!("kill -STOP {supervisor}; cvlancli ssh off; pkill -u deploy ^sshd"));
+        host.wait_for("! pgrep -u deploy ^sshd");
+        host.run(&format!("kill -CONT {supervisor}"))
+    });
     host.run("cvlancli ssh on");
     check(&|| office.controller.ctl("-t acme user disable ann"));
     office.controller.ctl("-t acme user enable ann");
