@@ -83,6 +83,7 @@ fn a_rule_and_roots_consent_give_a_login_until_the_rule_is_removed() {
         lock_over_ssh(office);
 
         let mut by_identity = office.open("deploy");
+        office.wait_for_supervision("deploy");
         let mut by_key = office.open("git");
         host.run(
             "systemctl show -P MainPID cvland >/root/pid
