@@ -195,6 +195,10 @@ function watch(target) {
     if (request.isNavigationRequest()) pending.clear();
     if (!url.searchParams.has("follow")) pending.add(request);
   });
+  // The browser's own message names neither the request nor the cause.
+  target.on("response", async (response) => {
+    if (response.status() >= 500) console.error(response.url(), await response.text().catch(String));
+  });
   // A request does not finish until its body is read, and the web UI ignores the body of most writes.
   target.on("response", (response) => response.request().method() !== "GET" && pending.delete(response.request()));
   for (const event of ["requestfinished", "requestfailed"]) target.on(event, (request) => pending.delete(request));
