@@ -249,9 +249,10 @@ fn a_machine_restarts_while_its_exit_node_is_away() {
     let Some(lab) = Lab::new() else { return };
     let Cvlan { controller: _controller, token, mut laptop, mut gw } = lab.start(&[]);
     gw.daemons.clear();
+    // A running cvland could read resolv.conf while it is empty, and die with a guard for no search domain.
+    laptop.daemons.clear();
     // The search domain comes first.
     lab.laptop.etc("resolv.conf", &format!("nameserver {CAFE}\nsearch lan\noptions ndots:5\n"));
-    laptop.daemons.clear();
     assert_eq!(dig(&lab.laptop, &format!("{ONCE} killed.example")), "");
     assert_eq!(resolve(&lab.laptop, CONTROLLER), CAFE);
 
