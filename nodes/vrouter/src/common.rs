@@ -8,6 +8,7 @@ use crate::vpp::Vpp;
 use cvlan_base::gateway::FAILOVER_TIMEOUT_MS;
 use cvlan_link::controller::{ControllerClient, ControllerUrl};
 use cvlan_link::store::{Store, StoreError};
+use cvlan_tunnel::Offloads;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -35,6 +36,8 @@ pub(crate) struct Common {
     pub backup_dns_endpoint: Option<Endpoint>,
     /// The upstream resolvers of the backup DNS servers.
     pub resolvers: Resolvers,
+    /// The offloads of the backup DNS servers.
+    pub offloads: Offloads,
     /// Its gateways serve DNS.
     pub serves_dns: Cell<bool>,
     /// Its gateways connect sites.

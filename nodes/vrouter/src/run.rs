@@ -144,6 +144,7 @@ async fn run_gateways(
         endpoint: settings.endpoint.clone(),
         backup_dns_endpoint: settings.backup_dns_endpoint.clone(),
         resolvers: settings.resolvers(),
+        offloads: settings.offloads,
         serves_dns: Cell::new(true),
         connects_sites: plane.vpp().is_some(),
         addresses: watch::Sender::default(),

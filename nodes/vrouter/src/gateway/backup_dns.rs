@@ -10,7 +10,7 @@ use tokio::time::sleep;
 
 impl Gateway {
     pub fn backup_dns_server(&self) -> BackupDnsServer<'_> {
-        BackupDnsServer::new(&self.backup_dns, self.common.resolvers.clone())
+        BackupDnsServer::new(&self.backup_dns, self.common.resolvers.clone(), self.common.offloads)
     }
 
     /// Returns only if the local state fails.
