@@ -313,7 +313,8 @@ impl<M: StateMachine, RT: AsyncRuntime> Member<M, RT> {
     }
 
     /// The state after event `seq`, even within a command. It has the current epoch, whose history includes the event.
-    /// Callers with the same `reader` share a part of the queue. Holding results makes other callers wait or fail.
+    /// Callers with the same `reader` share a part of the queue, and one slot for each `seq`. Holding results makes other
+    /// callers wait or fail.
     pub async fn state_at(&self, reader: u128, seq: Seq) -> Result<Arc<Head<M::State>>, PastError> {
         past_state::state_at(&self.0.shared, reader, seq).await
     }

@@ -78,8 +78,12 @@ pub(crate) async fn state_at<M: StateMachine, RT: AsyncRuntime>(
     if let Some(result) = cached() {
         return Ok(result);
     }
-    let slot = shared.past_queue.enter(reader).ok_or(PastError::Busy)?;
+    let slot = shared.past_queue.enter(reader, seq).ok_or(PastError::Busy)?;
     let _reader_guard = slot.reader_lock.lock().await;
+    // A caller that shares the previous one's replay does not wait for another reader's turn.
+    if let Some(result) = cached() {
+        return Ok(result);
+    }
     let _replay_guard = shared.past_queue.replay_lock.lock().await;
     if let Some(result) = cached() {
         return Ok(result);

@@ -306,6 +306,19 @@ async fn the_queue_is_bounded_and_cancelled_callers_free_their_slots() {
     }
 }
 
+/// A page of the web UI sends more concurrent reads than a reader has slots.
+#[tokio::test(start_paused = true)]
+async fn callers_for_one_moment_share_a_slot_and_a_replay() {
+    let history = History::start(|_| {}).await;
+    history.write(30).await;
+    let member = history.member();
+    let page = (0..2 * PAST_QUEUE_MAX).map(|_| member.state_at(0, Seq(100)));
+    let others = (1..PAST_QUEUE_READER_MAX as u64).map(|n| member.state_at(0, Seq(100 + n)));
+    let heads = futures_util::future::try_join_all(page.chain(others)).await.unwrap();
+    assert!(heads[..2 * PAST_QUEUE_MAX].iter().all(|head| Arc::ptr_eq(head, &heads[0])));
+    assert_eq!(heads[0].root, history.ledger.lock().unwrap().state_at(100).1);
+}
+
 #[tokio::test(start_paused = true)]
 async fn held_states_count_against_the_memory_bound_and_idle_ones_are_freed() {
     let history = History::start(|_| {}).await;
