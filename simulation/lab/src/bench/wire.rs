@@ -33,8 +33,8 @@ impl Bodies {
     /// The content of a successful response. This client does not decode headers.
     fn content(self, response: &[u8]) -> anyhow::Result<&[u8]> {
         let content = match self {
-            // A problem document has a `detail`.
-            Self::Json => Some(response).filter(|it| !it.windows(9).any(|it| it == b"\"detail\":")),
+            // A created resource begins with its id, and a problem document does not.
+            Self::Json => Some(response).filter(|it| it.starts_with(br#"{"id":"#)),
             // An error has no message, and is reported only in the trailers.
             Self::Grpc => response.get(5..),
         };
@@ -359,6 +359,12 @@ fn integer(out: &mut Vec<u8>, pattern: u8, bits: u32, value: usize) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_resource_is_a_success() {
+        assert!(Bodies::Json.content(br#"{"id":"1","ssh":{"detail":"it has no agent"}}"#).is_ok());
+        assert!(Bodies::Json.content(br#"{"type":"about:blank","detail":"busy"}"#).is_err());
+    }
 
     #[test]
     fn integers_match_rfc_examples() {
