@@ -1,11 +1,12 @@
 //! `gateway_cores…`: what a second core adds for a gateway through which eight devices send to eight servers.
 
-use super::device::OVERHEAD_BYTES;
+use super::device::{Device, OVERHEAD_BYTES};
 use super::subject::Forwarder;
 use super::with_gateway;
-use super::workload::{DEVICES, flows};
+use super::workload::{DEVICES, Flow, flows};
 use crate::bench::backlog::{Counter, LARGE_BYTES, PEERS, SMALL_BYTES, Scaling, drain};
 use crate::bench::{Bench, Sample};
+use anyhow::Context;
 
 /// A backlog has this many packets.
 const PACKETS: usize = 64_000;
@@ -20,12 +21,21 @@ pub(in crate::bench) fn small(bench: &Bench) -> anyhow::Result<Sample> {
     compare(bench, SMALL_BYTES, 1.0)
 }
 
+/// Flows whose senders are spread evenly over the workers, which the receiver index selects. Among arbitrary devices,
+/// chance would decide the result.
+fn spread_flows(devices: &[Device]) -> anyhow::Result<Vec<Flow>> {
+    let flows = flows();
+    let residue_of = |flow: &Flow| Some(devices.get(flow.from.0)?.remote_index()? as usize % PEERS);
+    let find = |residue| flows.iter().copied().find(|flow| residue_of(flow) == Some(residue));
+    (0..PEERS).map(find).collect::<Option<_>>().context("a worker has no device")
+}
+
 /// `unit` is the value of one packet a second.
 fn compare(bench: &Bench, packet_bytes: usize, unit: f64) -> anyhow::Result<Sample> {
     let measure = |forwarder| {
         with_gateway(bench, forwarder, |subject, generator, uplink| {
-            let flows: Vec<_> = flows().into_iter().take(PEERS).collect();
             generator.connect(DEVICES)?;
+            let flows = spread_flows(&generator.devices)?;
             flows.iter().try_for_each(|flow| generator.verify(*flow, packet_bytes))?;
             let process = subject.prepare_for_backlog(uplink)?;
             let output = Counter::Sent(&uplink.host, &uplink.name);

@@ -55,6 +55,11 @@ impl Device {
         BASE64.encode(&self.keys.public)
     }
 
+    /// The receiver index that the gateway has chosen, once there is a session.
+    pub fn remote_index(&self) -> Option<u32> {
+        self.session.as_ref().map(|session| u32::from_le_bytes(session.remote_index))
+    }
+
     pub fn create_initiation(
         &self,
         gateway_key: &str,
