@@ -31,7 +31,7 @@ pub const LEVEL_9: u32 = 9;
 pub const LEVEL_10: u32 = 10;
 /// Feature level that added a ledger entry for each revocation of a node or user.
 pub const LEVEL_11: u32 = 11;
-/// Feature level that added drift to the ledger. It is not released yet.
+/// Feature level that added drift to the ledger.
 pub const LEVEL_12: u32 = 12;
 
 /// An event body without its envelope.
