@@ -33,7 +33,7 @@ release: ui ## build dist/cvlan-VERSION-linux-ARCH.tar.gz for this host's archit
 	@$(CARGO) build --release $(BINS) --bin cvlan-api --bin cvlanctl --bin cvlan-machine --bin vrouterd --bin vrouterctl
 	@deploy/release.sh $${CARGO_TARGET_DIR:-target}/release dist
 
-dist: ui ## build .deb and .rpm packages, archives, SBOMs and checksums in dist/; FAST=1 optimises less, for a trial; VERSION=0.6.1 names a release and runs `make soak` first, RELEASE_KEY=FILE signs it, REPO_KEY=FILE REPO_URL=URL add apt and rpm repositories
+dist: ui ## build .deb and .rpm packages, archives, SBOMs and checksums in dist/; FAST=1 optimises less, for a trial; VERSION=0.7.1 names a release and runs `make soak` first, RELEASE_KEY=FILE signs it, REPO_KEY=FILE REPO_URL=URL add apt and rpm repositories
 	@$(if $(VERSION),env -u VERSION -u MAKEFLAGS -u ONLY deploy/test/soak.sh)
 	@deploy/tools.sh cc dpkg-deb rpmbuild help2man jq openssl $(if $(REPO_KEY)$(REPO_URL),gpg gpg-agent apt-ftparchive createrepo_c)
 	@$(CARGO) cyclonedx --version >/dev/null 2>&1 || $(CARGO) install -q --locked cargo-cyclonedx

@@ -33,6 +33,8 @@ pub const LEVEL_10: u32 = 10;
 pub const LEVEL_11: u32 = 11;
 /// Feature level that added drift to the ledger.
 pub const LEVEL_12: u32 = 12;
+/// Feature level of version 0.7. It is not released yet.
+pub const LEVEL_13: u32 = 13;
 
 /// An event body without its envelope.
 #[derive(Clone, Debug, PartialEq)]
