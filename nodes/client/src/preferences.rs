@@ -66,6 +66,9 @@ pub struct NetworkId {
 #[serde(default)]
 pub struct HostPreferences {
     pub accept_routes: bool,
+    /// Limits `accept_routes` unless it is empty. Version 0.6 ignores it, and accepts all routes.
+    pub accepted_prefixes: Vec<IpNet>,
+    pub strict_routes: bool,
     pub accept_dns: bool,
     pub offered_routes_only: bool,
     /// Off in the file of an older version. A new enrolment turns it on.
@@ -83,7 +86,14 @@ pub struct HostPreferences {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct HostChange {
+    /// It also replaces the accepted prefixes.
     pub accept_routes: Option<bool>,
+    /// A daemon of 0.6 refuses this field.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub accepted_prefixes: Vec<IpNet>,
+    /// A daemon of 0.6 refuses this field.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub strict_routes: Option<bool>,
     pub accept_dns: Option<bool>,
     /// A daemon of 0.4 refuses this field.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -143,6 +153,8 @@ impl Default for HostPreferences {
     fn default() -> Self {
         Self {
             accept_routes: true,
+            accepted_prefixes: Vec::new(),
+            strict_routes: false,
             accept_dns: true,
             offered_routes_only: false,
             tailscale_exemption: false,
@@ -168,6 +180,10 @@ impl fmt::Display for NetworkId {
 impl InterfacePattern {
     pub fn as_str(&self) -> &str {
         &self.0
+    }
+
+    pub fn matches(&self, name: &str) -> bool {
+        self.0.strip_suffix('*').map_or(self.0 == name, |start| name.starts_with(start))
     }
 }
 

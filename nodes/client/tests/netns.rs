@@ -9,6 +9,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
 
 mod host_guard;
+mod host_routes;
 mod reject_routes;
 mod ssh_ident;
 mod web_page;

@@ -5,6 +5,7 @@
 //!  routing        which packets these are
 //!  dns_capture    DNS queries that go there too
 //!  interfaces     networks that this machine is on
+//!  host_routes    its routes, which compete with the tunnel's
 //!  network_watch  when they change
 //!  own_networks   those that an exit node keeps out of the internet
 //!  packet_filter  packets that this machine forwards for others
@@ -31,6 +32,7 @@
 
 pub mod dns_capture;
 pub mod heartbeat;
+pub mod host_routes;
 pub mod interfaces;
 pub mod name_table;
 pub mod network_watch;

@@ -4,26 +4,16 @@
 //! knows every network that the machine had when the packet arrived.
 
 use crate::interfaces::{Interfaces, host_addresses};
-use crate::platform::RouteFeed;
-use cvlan_base::net::internet::non_internet_ranges;
+use crate::platform::{FeedRoute, RouteFeed};
+use cvlan_base::net::internet::{is_internet_wide, is_private};
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use std::collections::BTreeSet;
 use std::io;
 use std::net::IpAddr;
-use std::sync::{LazyLock, Mutex, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::{Mutex, PoisonError, RwLock, RwLockReadGuard};
 
-/// A shorter route, such as 0.0.0.0/1 or 2000::/3, stands for the internet.
-const SITE_PREFIX_LEN_MIN: u8 = 8;
 /// The prefix length of an IPv6 link (RFC 7421). DHCPv6 assigns addresses without it.
-const IPV6_LINK_PREFIX_LEN: u8 = 64;
-
-/// A route or reject route in any table of the kernel.
-pub(crate) struct HostRoute {
-    pub prefix: IpNet,
-    pub next_hop: Option<IpAddr>,
-    /// It is on-link, or leads into another VPN.
-    pub is_attached: bool,
-}
+pub(crate) const IPV6_LINK_PREFIX_LEN: u8 = 64;
 
 /// Empty until the first [`Self::refresh`].
 #[derive(Debug)]
@@ -110,13 +100,13 @@ impl Snapshot {
     }
 
     /// A home router announces its delegated prefix as a route that contains the machine's address (RFC 7084, L-3).
-    fn is_own(&self, HostRoute { prefix, is_attached, .. }: &HostRoute) -> bool {
+    fn is_own(&self, FeedRoute { prefix, is_attached, .. }: &FeedRoute) -> bool {
         (*is_attached || self.addresses.iter().any(|it| prefix.contains(it)))
             && is_public_site(prefix)
     }
 
     /// Returns false for the routine updates of a BGP router.
-    fn depends_on(&self, route: &HostRoute) -> bool {
+    fn depends_on(&self, route: &FeedRoute) -> bool {
         self.is_own(route)
             || route.prefix.prefix_len() == 0
             || route.next_hop.is_some_and(|it| is_public_site(&it.into()) && !self.contains(it))
@@ -133,8 +123,7 @@ fn link_prefix(own: IpNet) -> IpNet {
 }
 
 fn is_public_site(prefix: &IpNet) -> bool {
-    static PRIVATE: LazyLock<Vec<IpNet>> = LazyLock::new(non_internet_ranges);
-    prefix.prefix_len() >= SITE_PREFIX_LEN_MIN && !PRIVATE.iter().any(|it| it.contains(prefix))
+    !is_internet_wide(*prefix) && !is_private(*prefix)
 }
 
 #[cfg(test)]

@@ -12,6 +12,15 @@ pub use crate::platform::{
     source_to,
 };
 
+/// Returns true for a route that leads to pods or virtual machines. A shorter prefix leads off the machine's network.
+pub fn is_specific(prefix: IpNet) -> bool {
+    prefix.prefix_len() > wide_prefix_len(prefix.addr().is_ipv6())
+}
+
+pub(crate) fn wide_prefix_len(ipv6: bool) -> u8 {
+    if ipv6 { 48 } else { 16 }
+}
+
 /// Where packets for a range go.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RouteTarget {
@@ -32,14 +41,20 @@ pub struct RoutingPlan {
     pub ranges: Vec<IpNet>,
     /// Longest-prefix routes that take precedence over all other routes of the machine.
     pub routes: BTreeMap<IpNet, RouteTarget>,
-    /// Internet routes, consulted after all other routes of the machine; empty if no exit node is
-    /// used.
+    /// Internet routes, with an exception for each route of the machine that may bypass the exit node. Empty if no
+    /// exit node is used.
     pub internet: BTreeMap<IpNet, RouteTarget>,
+    /// Another VPN covers the internet with routes in the main table, which then precedes `internet`.
+    pub has_full_tunnel: bool,
     /// The part of [`Self::blocked_routes`] that covers the CVLAN's subnets.
     pub fallback: BTreeMap<IpNet, RouteTarget>,
     /// Addresses of the device whose packets enter the tunnel even without a route.
     pub sources: BTreeSet<IpAddr>,
-    /// The machine's own networks, which those packets still reach.
+    /// The exceptions for those packets.
+    pub source_routes: BTreeMap<IpNet, RouteTarget>,
+    /// Those packets also follow the specific routes of the main table.
+    pub sources_follow_main: bool,
+    /// The machine's own networks.
     pub local: BTreeSet<IpNet>,
     /// Own addresses that conflict with a host that the machine needs. They are local only for
     /// packets received from the tunnel.
@@ -56,12 +71,17 @@ impl RoutingPlan {
         let mut blocked = self.internet.clone();
         blocked.retain(|_, target| *target != RouteTarget::Tunnel);
         if self.internet.is_empty() {
-            blocked.extend(self.routes.iter().map(|(prefix, target)| match target {
-                RouteTarget::Tunnel => (*prefix, RouteTarget::Unreachable),
-                other => (*prefix, *other),
-            }));
+            blocked.extend(self.blocked_prefixes());
         }
         blocked
+    }
+
+    /// The part of [`Self::blocked_routes`] that replaces `routes`.
+    pub fn blocked_prefixes(&self) -> impl Iterator<Item = (IpNet, RouteTarget)> {
+        self.routes.iter().map(|(prefix, target)| match target {
+            RouteTarget::Tunnel => (*prefix, RouteTarget::Unreachable),
+            other => (*prefix, *other),
+        })
     }
 
     /// Looks up `address`, for a machine whose non-tunnel networks are `networks`.

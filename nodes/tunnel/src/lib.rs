@@ -82,10 +82,11 @@ mod udp_relays;
 mod wireguard;
 mod workers;
 
+use cvlan_system::host_routes::{HostRoute, RouteOrigin};
 use cvlan_system::routing::{AddressRefused, RouteTarget};
 use cvlan_system::tailscale::Tailnet;
 use ipnet::IpNet;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::future::Future;
 use std::io;
@@ -93,7 +94,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-pub use address_plan::Conflict;
+pub use address_plan::{AcceptedRoutes, Conflict, LocalPart};
 pub use clock::uptime_ms;
 pub use consent::{ClosedNetworks, Consent};
 pub use drops::{DropCounters, DropReason};
@@ -237,8 +238,18 @@ pub struct HostNetwork {
     pub networks: Vec<IpNet>,
     /// The addresses of other tunnels.
     pub tunnels: Vec<IpNet>,
-    /// Routers and controllers.
-    pub required: Vec<IpAddr>,
+    /// The routes that compete with the tunnel's.
+    pub routes: Arc<[HostRoute]>,
+    /// Only routes up to this origin can take a part of a subnet.
+    pub origin_max: RouteOrigin,
+    /// Nothing that a physical network announces can divert packets for peers or subnets.
+    pub is_strict: bool,
+    /// The interfaces from which hosts may connect to the machine's CVLAN addresses.
+    pub trusted: BTreeSet<String>,
+    /// Next-hop routers, beginning with the default gateway.
+    pub gateways: Vec<IpAddr>,
+    /// The controllers, and a proxy in front of them.
+    pub controllers: Vec<IpAddr>,
     /// Name servers; they may be in the CVLAN.
     pub name_servers: Vec<IpAddr>,
     /// The machine uses an exit node: packets outside its own networks enter the tunnel or are
@@ -248,8 +259,8 @@ pub struct HostNetwork {
     pub pinned: Vec<IpNet>,
     /// The local networks to which new connections are rejected.
     pub blocked: Vec<IpNet>,
-    /// The machine does not accept routes, so packets for the CVLAN's subnets stay outside the tunnel.
-    pub ignores_subnets: bool,
+    /// Packets for any other subnets of the CVLAN stay outside the tunnel.
+    pub accepted: AcceptedRoutes,
     /// The addresses of peers that the machine has lost. Their packets still enter the tunnel.
     pub former_peers: Vec<IpAddr>,
     /// The local networks whose gateway this machine is.
@@ -258,6 +269,14 @@ pub struct HostNetwork {
     pub tailnet: Arc<Tailnet>,
     /// A peer's address gets no route of its own unless the machine's lock lists it, or the peer's key.
     pub lock: Option<Arc<Lock>>,
+}
+
+impl HostNetwork {
+    /// The hosts whose addresses stay outside the tunnel, even inside a routed subnet.
+    fn needed_hosts(&self) -> impl Iterator<Item = IpAddr> {
+        let announced = self.gateways.iter().chain(&self.name_servers).filter(|_| !self.is_strict);
+        self.controllers.iter().chain(announced).copied()
+    }
 }
 
 /// A WireGuard peer.
@@ -416,6 +435,11 @@ pub trait Tunnel: Send {
 
     /// Addresses in which the CVLAN overlaps the machine's own networks.
     fn conflicts(&self) -> Vec<Conflict>;
+
+    /// The routes of the machine that take a part of a subnet, or of the internet.
+    fn local_parts(&self) -> Arc<[LocalPart]> {
+        Arc::default()
+    }
 
     /// The routes for the CVLAN's ranges and subnets, with their exceptions.
     fn routes(&self) -> Arc<BTreeMap<IpNet, RouteTarget>> {

@@ -25,6 +25,10 @@ pub struct PrefixTable {
     /// The prefix lengths in use, each with `is_ipv6`.
     lengths: BTreeSet<(bool, u8)>,
     pub(crate) translator: Option<Arc<Translator>>,
+    /// The machine's addresses outside the CVLAN.
+    host_addresses: BTreeSet<IpAddr>,
+    /// Its CVLAN addresses, with their ranges.
+    ranges: Vec<IpNet>,
 }
 
 impl PrefixTable {
@@ -34,6 +38,18 @@ impl PrefixTable {
             translator: (!to_local.is_empty()).then(|| Arc::new(Translator::new(to_local))),
             ..self
         }
+    }
+
+    /// Adds the machine's addresses. The CVLAN's ranges count as routed: a packet may be waiting for a peer that is about to join.
+    pub(crate) fn add_addresses(&mut self, ranges: &[IpNet], host: impl Iterator<Item = IpAddr>) {
+        self.extend(ranges.iter().map(|own| (*own, PrefixAction::Route)));
+        self.host_addresses.extend(host.filter(|it| ranges.iter().all(|own| own.addr() != *it)));
+        self.ranges = ranges.to_vec();
+    }
+
+    /// Returns true if a connection between these addresses may exist outside the tunnel.
+    pub(crate) fn may_be_outside(&self, local: IpAddr, remote: IpAddr) -> bool {
+        self.host_addresses.contains(&local) && !self.ranges.iter().any(|it| it.contains(&remote))
     }
 
     /// The length and action of the longest prefix that contains the address.

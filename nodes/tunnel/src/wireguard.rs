@@ -13,9 +13,9 @@ use crate::plane::{
 use crate::reachability::Reachability;
 use crate::{
     Config, Conflict, Device, DropReason, Filter, FilterReport, HostNetwork, KEEPALIVE_S, Offloads,
-    Patch, Peer, PeerStats, PrefixAction, PrefixTable, PublicKey, Tunnel, TunnelError,
+    Patch, Peer, PeerStats, PrefixTable, PublicKey, Tunnel, TunnelError,
 };
-use crate::{Consent, ExitDns, IdentHook, LockDrop, UdpRelayStatus, Workers};
+use crate::{Consent, ExitDns, IdentHook, LocalPart, LockDrop, UdpRelayStatus, Workers};
 use cvlan_system::routing::{
     DeviceRouting, MARK, RouteTarget, Routing, RoutingPlan, release_rules,
 };
@@ -97,6 +97,7 @@ struct Running {
     /// As configured.
     addresses: Vec<IpNet>,
     conflicts: Vec<Conflict>,
+    local_parts: Arc<[LocalPart]>,
     routes: Arc<BTreeMap<IpNet, RouteTarget>>,
     blocked_routes: BTreeMap<IpNet, RouteTarget>,
     /// Some peers have host routes, so a new peer requires a new plan.
@@ -201,6 +202,7 @@ impl WireGuard {
                 routing,
                 addresses,
                 conflicts,
+                local_parts: Arc::default(),
                 routes: Arc::default(),
                 blocked_routes: BTreeMap::new(),
                 has_per_peer_routes: false,
@@ -320,6 +322,10 @@ impl Tunnel for WireGuard {
         self.running.as_ref().map(|running| running.conflicts.clone()).unwrap_or_default()
     }
 
+    fn local_parts(&self) -> Arc<[LocalPart]> {
+        self.running.as_ref().map(|running| running.local_parts.clone()).unwrap_or_default()
+    }
+
     fn routes(&self) -> Arc<BTreeMap<IpNet, RouteTarget>> {
         self.running.as_ref().map(|running| running.routes.clone()).unwrap_or_default()
     }
@@ -417,7 +423,11 @@ impl Tunnel for WireGuard {
 
     fn host_network_set(&mut self, host_network: HostNetwork) {
         if let Some(running) = &mut self.running {
-            (running.host_network, running.needs_repair) = (host_network.clone(), true);
+            let before = std::mem::replace(&mut running.host_network, host_network.clone());
+            running.needs_repair = true;
+            if before.networks != host_network.networks || before.tunnels != host_network.tunnels {
+                running.share_prefixes();
+            }
         }
         self.host_network = host_network;
     }
@@ -505,10 +515,10 @@ impl Running {
         }
     }
 
-    /// The CVLAN's own ranges count as routed: a packet may be waiting for a peer that is about to join.
     fn share_prefixes(&self) {
         let mut prefixes = self.prefixes.clone();
-        prefixes.extend(self.addresses.iter().map(|own| (*own, PrefixAction::Route)));
+        let host = self.host_network.networks.iter().chain(&self.host_network.tunnels);
+        prefixes.add_addresses(&self.addresses, host.map(IpNet::addr));
         self.plane.plane.prefixes_set(prefixes);
     }
 
@@ -559,6 +569,7 @@ impl Running {
         self.searches.tunnels_set(plan.tunneled_networks(&self.host_network));
         (self.needs_repair, self.has_per_peer_routes) = (false, plan.has_per_peer_routes());
         let known = std::mem::replace(&mut self.conflicts, plan.conflicts);
+        self.local_parts = plan.local_parts.into();
         self.routes = Arc::new(plan.routing.routes.clone());
         self.blocked_routes = plan.routing.blocked_routes();
         match &mut self.routing {

@@ -13,6 +13,8 @@ pub const LOCKED: &str = "locked";
 pub const LOCK_DAMAGED: &str = "lock_damaged";
 pub const LOCK_MISMATCH: &str = "lock_mismatch";
 pub const NETWORK_DOWN: &str = "network_down";
+/// A warning that only the machine shows.
+pub const NETWORK_IS_OWN: &str = "network_is_own";
 pub const NODE_OFFLINE: &str = "node_offline";
 pub const PORT_TAKEN: &str = "port_taken";
 pub const ROUTE_REFUSED: &str = "route_refused";

@@ -3,6 +3,7 @@
 
 use ipnet::{IpNet, Ipv6Net};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::sync::LazyLock;
 
 /// Link-scoped ranges. Clouds serve instance credentials there.
 const LINK_SCOPED: [IpNet; 5] = [
@@ -31,6 +32,8 @@ const PRIVATE: [IpNet; 5] = [
 const NAT64_PREFIX: Ipv6Addr = Ipv6Addr::new(0x64, 0xff9b, 0, 0, 0, 0, 0, 0);
 /// Length of the NAT64 prefix.
 const NAT64_PREFIX_LEN: u8 = 96;
+/// No site has a shorter prefix.
+const SITE_PREFIX_LEN_MIN: u8 = 8;
 
 const fn ipv4([a, b, c, d]: [u8; 4], length: u8) -> IpNet {
     IpNet::new_assert(IpAddr::V4(Ipv4Addr::new(a, b, c, d)), length)
@@ -54,7 +57,18 @@ pub fn non_internet_ranges() -> Vec<IpNet> {
 
 /// Returns true for a globally routable address.
 pub fn is_on_internet(address: IpAddr) -> bool {
-    !non_internet_ranges().iter().any(|range| range.contains(&address))
+    !is_private(address.into())
+}
+
+/// Returns true if the prefix contains no globally routable address.
+pub fn is_private(prefix: IpNet) -> bool {
+    static RANGES: LazyLock<Vec<IpNet>> = LazyLock::new(non_internet_ranges);
+    RANGES.iter().any(|range| range.contains(&prefix))
+}
+
+/// Returns true for a prefix that stands for the internet, such as 0.0.0.0/1 or 2000::/3.
+pub fn is_internet_wide(prefix: IpNet) -> bool {
+    prefix.prefix_len() < SITE_PREFIX_LEN_MIN && !is_private(prefix)
 }
 
 /// Maps an IPv4 range into the NAT64 prefix.

@@ -20,6 +20,8 @@ pub const FRAME_MAX: usize = 1 << 20;
 pub const HEARTBEAT_MS: u64 = 30_000;
 /// Silence after which the other side is considered dead.
 pub const DEAD_TIMEOUT_MS: u64 = 75_000;
+/// Maximum length of each list in `RouteLimits`.
+pub const ROUTE_LIMITS_MAX: usize = 256;
 /// The header in which a polling agent advertises its features.
 pub const FEATURES: &str = "cvlan-features";
 /// The header in which a polling agent reports its health, as the base64 of the message.

@@ -6,9 +6,9 @@ use super::relay_report::{relay_report, relayed_peers};
 use super::updater_authorities::AuthorityRefresh;
 use cvlan_base::fault::{
     CONNECTIONS_EXHAUSTED, FORWARDING_BLOCKED, HOST_UNPROTECTED, IPV6_OFF, LOCK_DAMAGED,
-    LOCK_MISMATCH, NETWORK_DOWN, ROUTE_REFUSED, ROUTE_SHADOWED, SSH_IDENTITY_SHARED,
-    TAILSCALE_CONFLICT, TRANSLATION_UNSUPPORTED, TUNNEL_DOWN, USER_DOWN, new_fault,
-    rules_unenforced,
+    LOCK_MISMATCH, NETWORK_DOWN, NETWORK_IS_OWN, ROUTE_REFUSED, ROUTE_SHADOWED,
+    SSH_IDENTITY_SHARED, TAILSCALE_CONFLICT, TRANSLATION_UNSUPPORTED, TUNNEL_DOWN, USER_DOWN,
+    new_fault, rules_unenforced,
 };
 use cvlan_link::controller::ControllerClient;
 use cvlan_link::local::{self, DIRECT, PeerState, RELAYED, StatusQuery, UNREACHED, Warning};
@@ -40,8 +40,6 @@ const TRACKED_FAULTS_MAX: usize = 32;
 const UNREACHED_MAX: usize = 16;
 const WARNINGS_MAX: usize = 8;
 const FAULTS_MAX: usize = 8;
-/// Code of a warning that is only shown locally.
-const NETWORK_IS_OWN: &str = "network_is_own";
 
 /// The data daemon's block of forwarded SSH connections, as of its last status.
 pub(crate) struct SshBlock {

@@ -27,8 +27,9 @@ impl<T: Tunnel> Daemon<T> {
         own.retain(|it| it.is_ipv4() || !is_ipv6_off(&self.ifname));
         let mut admission = Admission::new(&lock, &map, &own);
 
+        let accepted = self.accepted_routes();
         let displaced = self.routes.consent.unlisted_routers.iter();
-        let displaced = displaced.filter(|_| self.preferences.values.accept_routes);
+        let displaced = displaced.filter(|(subnet, _)| !accepted.parts(**subnet).is_empty());
         let mut unlisted =
             Vec::from_iter(displaced.filter_map(|(it, id)| Some((it, map.peer(id)?))));
         if let Some(exit) = self.routes.exit.as_ref().and_then(|it| map.peer(&it.router)) {
@@ -55,6 +56,7 @@ impl<T: Tunnel> Daemon<T> {
             ipv6_exits: ids(ipv6_exits),
             routed_count: routed.clone().count() as u32,
             routed: texts(routed.map(|it| it.network).take(REPORTED_NODES_MAX)),
+            routes: Some(self.route_limits()),
             closed_networks: texts(self.closed_networks().take(REPORTED_NODES_MAX)),
         };
         v1::LockReport {

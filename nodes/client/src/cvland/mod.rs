@@ -20,6 +20,7 @@ mod host_guard;
 mod isolation;
 mod known_networks;
 mod listed_routes;
+mod local_parts;
 mod name_guard;
 mod networks;
 mod overlap;
@@ -44,6 +45,7 @@ use crate::lock::{Admission, LockWatch};
 use crate::userspace::Stack;
 use cvlan_link::local::{self, Reply, Request, Warning};
 use cvlan_link::network_map::{MapDiff, SharedMap};
+use cvlan_system::host_routes::RouteReader;
 use cvlan_system::own_networks::OwnNetworks;
 use cvlan_tunnel::{self as tunnel, HostNetwork, Tunnel, TunnelError};
 use cvlan_tunnel_state::access::AccessTable;
@@ -133,6 +135,7 @@ pub struct Daemon<T> {
     counters: Option<CounterRequests>,
     /// The host's network, not including the controllers' addresses.
     host_network: HostNetwork,
+    host_routes: RouteReader,
     own_networks: Arc<OwnNetworks>,
     /// See [`SavedState::closes_own_networks`].
     closes_own_networks: bool,
@@ -260,6 +263,7 @@ impl<T: Tunnel> Daemon<T> {
             forwarding_warnings: watch::channel(Vec::new()).1,
             counters: None,
             host_network: HostNetwork::default(),
+            host_routes: RouteReader::default(),
             own_networks: Arc::new(OwnNetworks::new(ifname)),
             closes_own_networks,
             preferences: preference_file.saved.clone().unwrap_or_default(),
@@ -513,7 +517,9 @@ impl<T: Tunnel> Daemon<T> {
     /// Passes the host's network to the tunnel, with the addresses that must stay reachable on it.
     fn update_host_network(&mut self) {
         let mut host_network = self.host_network.clone();
-        host_network.required.extend(&self.controllers);
+        host_network.controllers.clone_from(&self.controllers);
+        let scope = self.route_scope();
+        host_network.routes = self.host_routes.read(&self.ifname, scope);
         self.remove_own_name_server(&mut host_network);
         host_network.exit = self.routes.exit.is_some();
         host_network.former_peers.clone_from(&self.routes.former_peers);

@@ -7,9 +7,11 @@ use super::known_networks::Attachment;
 use crate::preferences::{NetworkId, OverlapMode};
 use cvlan_base::fault::ROUTE_SHADOWED;
 use cvlan_link::local::Warning;
+use cvlan_system::host_routes::RouteOrigin;
 use cvlan_system::interfaces::{LocalNetwork, resolve_neighbour};
 use cvlan_tunnel::{Conflict, HostNetwork, PeerStats, Reach, Tunnel};
 use ipnet::IpNet;
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
@@ -68,7 +70,15 @@ impl<T: Tunnel> Daemon<T> {
     /// Sets which local networks win over the CVLAN's subnets, and which ones are blocked.
     pub(super) fn apply_preferences(&mut self, host: &mut HostNetwork) {
         self.location.applied = self.known_prefixes();
-        host.ignores_subnets = !self.preferences.values.accept_routes;
+        let values = &self.preferences.values;
+        host.accepted = self.accepted_routes();
+        host.is_strict = values.strict_routes;
+        host.origin_max = self.origin_max();
+        let interfaces = host.routes.iter().filter_map(|route| route.interface.as_ref());
+        let is_trusted =
+            |name: &&String| values.trusted_interfaces.iter().any(|it| it.matches(name));
+        host.trusted = interfaces.filter(is_trusted).cloned().collect();
+
         let local = host.networks.iter().map(IpNet::trunc);
         if self.blocks_lan() {
             host.pinned.extend(&host.downstream);
@@ -80,7 +90,7 @@ impl<T: Tunnel> Daemon<T> {
             host.blocked = local.filter(|it| !host.pinned.contains(it) && !is_served(it)).collect();
             return;
         }
-        match self.preferences.values.overlap {
+        match self.overlap_mode() {
             OverlapMode::Auto => {
                 host.pinned.extend(&self.location.applied);
                 // A route would also take the replies that this machine forwards to those hosts.
@@ -88,6 +98,22 @@ impl<T: Tunnel> Daemon<T> {
             }
             OverlapMode::Local => host.pinned.extend(local),
             OverlapMode::Cvlan => {}
+        }
+    }
+
+    fn overlap_mode(&self) -> OverlapMode {
+        let values = &self.preferences.values;
+        if values.strict_routes { OverlapMode::Cvlan } else { values.overlap }
+    }
+
+    /// Only routes up to this origin can take a part of a subnet.
+    pub(super) fn origin_max(&self) -> RouteOrigin {
+        match self.overlap_mode() {
+            _ if self.preferences.values.strict_routes || self.blocks_lan() => {
+                RouteOrigin::Internal
+            }
+            OverlapMode::Cvlan => RouteOrigin::Connected,
+            OverlapMode::Auto | OverlapMode::Local => RouteOrigin::Announced,
         }
     }
 
@@ -243,13 +269,14 @@ impl<T: Tunnel> Daemon<T> {
     /// Reports a remote subnet that a local network hides, or else a local network that a subnet overrides.
     pub(super) fn overlap_warning(&self, conflicts: &[Conflict]) -> Option<Warning> {
         let preferences = &self.preferences.values;
-        if preferences.overlap != OverlapMode::Auto || !self.up || !preferences.accept_routes {
+        if self.overlap_mode() != OverlapMode::Auto || !self.up {
             return None;
         }
         let attachment_of =
             |subnet: &IpNet| self.location.attachments.iter().find(|it| it.contains(subnet));
         let is_remote = |subnet: &IpNet| {
-            let route = self.routes.behind.iter().find(|route| route.network == *subnet);
+            let routes = self.routes.behind.iter().filter(|route| route.network.contains(subnet));
+            let route = routes.min_by_key(|route| Reverse(route.network.prefix_len()));
             let has_proven =
                 |routers: &[Uuid]| route.is_some_and(|route| routers.contains(&route.router));
             match attachment_of(subnet).and_then(|it| preferences.find_network(it)) {
@@ -260,7 +287,7 @@ impl<T: Tunnel> Daemon<T> {
             }
         };
         let hidden = Vec::from_iter(conflicts.iter().filter_map(|conflict| match conflict {
-            Conflict::Network { network, own } if own.contains(network) => Some(*network),
+            Conflict::Network { network, .. } => Some(*network),
             _ => None,
         }));
         if let Some(subnet) = hidden.iter().find(|subnet| is_remote(subnet)) {
@@ -279,7 +306,8 @@ impl<T: Tunnel> Daemon<T> {
             });
         }
 
-        let subnets = self.routes.behind.iter().map(|subnet| subnet.network);
+        let accepted = self.accepted_routes();
+        let subnets = self.routes.behind.iter().flat_map(|subnet| accepted.parts(subnet.network));
         let mut overriding =
             subnets.filter(|subnet| !hidden.contains(subnet) && !self.blocks_lan());
         let (subnet, attachment) = overriding.find_map(|it| Some((it, attachment_of(&it)?)))?;

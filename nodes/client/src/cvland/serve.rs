@@ -168,7 +168,7 @@ fn refresh_host_network<T: Tunnel>(daemon: &mut Daemon<T>, ifname: &str) {
         tunnels: interfaces.tunnels(ifname),
         pinned: interfaces.container_networks().into_iter().map(|(_, network)| network).collect(),
         downstream: interfaces.downstream_networks(),
-        required: interfaces.routers(ifname),
+        gateways: interfaces.routers(ifname),
         name_servers: name_servers(),
         ..HostNetwork::default()
     });

@@ -42,6 +42,7 @@ impl<T: Tunnel> Daemon<T> {
                 .iter()
                 .filter(|conflict| !matches!(conflict, Conflict::Tailnet(_)))
                 .map(warning)
+                .chain(self.local_part_warnings())
                 .chain(self.consent_warnings())
                 .chain(faults)
                 .chain(self.coexistence.warnings.borrow().clone())
@@ -70,6 +71,9 @@ impl<T: Tunnel> Daemon<T> {
             gateway: self.gateway_id().map(|id| id.to_string()).unwrap_or_default(),
             down: self.down_status(now),
             ignores_routes: !self.preferences.values.accept_routes,
+            accepted_routes: Vec::from_iter(
+                self.preferences.values.accepted_prefixes.iter().map(IpNet::to_string),
+            ),
             blocks_lan: self.blocks_lan(),
             protects_ssh_identity: true,
             ssh: Some(self.ssh_report()),

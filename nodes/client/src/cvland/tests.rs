@@ -427,9 +427,10 @@ fn controller_addresses_survive_a_restart() {
         }
     });
     drop(daemon);
-    let host_network = HostNetwork { required: vec![router], ..HostNetwork::default() };
+    let host_network = HostNetwork { gateways: vec![router], ..HostNetwork::default() };
     self::daemon(dir.path(), &fake).set_host_network(host_network);
-    assert_eq!(fake.host_network.lock().required, [vec![router], controllers].concat());
+    let HostNetwork { gateways, controllers: saved, .. } = fake.host_network.lock().clone();
+    assert_eq!((gateways, saved), (vec![router], controllers));
 }
 
 #[test]

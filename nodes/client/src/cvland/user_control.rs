@@ -8,6 +8,7 @@ use super::fail_closed::read_proofs;
 use super::preference_file::{Author, Variables};
 use super::saved_names::has_names;
 use crate::preferences::{HostChange, HostRequest};
+use cvlan_base::sync::ROUTE_LIMITS_MAX;
 use cvlan_link::local::{Reply, UserDown};
 use cvlan_tunnel::Tunnel;
 use std::path::Path;
@@ -141,7 +142,16 @@ impl<T: Tunnel> Daemon<T> {
         if let Some(interface) = &change.trust_network {
             values.trust_network(self.identify_network(interface, now).await?)?;
         }
-        values.accept_routes = change.accept_routes.unwrap_or(values.accept_routes);
+        if change.accepted_prefixes.len() > ROUTE_LIMITS_MAX {
+            return Err(format!(
+                "--accept-routes takes at most {ROUTE_LIMITS_MAX} prefixes; list shorter ones that contain them"
+            ));
+        }
+        if let Some(accepts) = change.accept_routes {
+            values.accept_routes = accepts;
+            values.accepted_prefixes = if accepts { change.accepted_prefixes } else { Vec::new() };
+        }
+        values.strict_routes = change.strict_routes.unwrap_or(values.strict_routes);
         values.accept_dns = change.accept_dns.unwrap_or(values.accept_dns);
         values.offered_routes_only =
             change.offered_routes_only.unwrap_or(values.offered_routes_only);

@@ -9,19 +9,26 @@ use crate::preferences::{
 };
 use anyhow::{Context, Result};
 use clap::ValueEnum;
-use clap::builder::BoolishValueParser;
+use clap::builder::{BoolishValueParser, TypedValueParser};
 use cvlan_base::net::address::prefix_parse;
 use cvlan_link::local::{LocalError, REQUEST_UNKNOWN};
 use cvlan_link::settings::List;
+use cvlan_tunnel::AcceptedRoutes;
 use ipnet::IpNet;
 use serde::Serialize;
+use std::collections::BTreeSet;
 use std::io::Write;
 
 #[derive(clap::Args)]
 pub struct Set {
-    /// Send packets for the CVLAN's subnets through their subnet routers
+    /// Send packets for the CVLAN's subnets through their subnet routers. Takes true, false, or the only prefixes to
+    /// accept, such as 10.1.0.0/16,fd00:1::/48. A prefix may cover several routes, or a part of one
+    #[arg(long, value_name = "BOOL|PREFIXES", num_args = 0..=1, default_missing_value = "true", value_parser = parse_accepted)]
+    accept_routes: Option<AcceptedRoutes>,
+    /// Keep packets for peers and routed subnets in the tunnel, whatever the local network announces: for public Wi-Fi.
+    /// Only containers and other VPNs keep their parts of a subnet. Overrides --overlap
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true", value_parser = BoolishValueParser::new(), hide_possible_values = true)]
-    accept_routes: Option<bool>,
+    strict_routes: Option<bool>,
     /// Let cvland answer this machine's DNS queries. Otherwise only the names in /etc/hosts resolve
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true", value_parser = BoolishValueParser::new(), hide_possible_values = true)]
     accept_dns: Option<bool>,
@@ -76,6 +83,20 @@ struct Preferences {
     ctrl: Option<CtrlPreferences>,
 }
 
+fn parse_accepted(text: &str) -> Result<AcceptedRoutes, String> {
+    let command = clap::Command::default();
+    if let Ok(accepts) = BoolishValueParser::new().parse_ref(&command, None, text.as_ref()) {
+        return Ok(if accepts { AcceptedRoutes::All } else { AcceptedRoutes::Only(Vec::new()) });
+    }
+    let expected = "give true, false, or prefixes that are separated by commas";
+    let List(prefixes) =
+        List::read(text, prefix_parse).map_err(|it| format!("{it}; {expected}"))?;
+    if prefixes.is_empty() {
+        return Err(expected.to_owned());
+    }
+    Ok(AcceptedRoutes::Only(BTreeSet::from_iter(prefixes).into_iter().collect()))
+}
+
 /// Applies the flags. Without any, prints the settings.
 pub async fn run(daemon: &DaemonLocation, flags: Set, format: Format) -> Result<()> {
     let ctrl_change = CtrlChange {
@@ -83,7 +104,15 @@ pub async fn run(daemon: &DaemonLocation, flags: Set, format: Format) -> Result<
         operator: flags.operator,
     };
     let host_change = HostChange {
-        accept_routes: flags.accept_routes,
+        accept_routes: flags
+            .accept_routes
+            .as_ref()
+            .map(|it| *it != AcceptedRoutes::Only(Vec::new())),
+        accepted_prefixes: match flags.accept_routes {
+            Some(AcceptedRoutes::Only(prefixes)) => prefixes,
+            Some(AcceptedRoutes::All) | None => Vec::new(),
+        },
+        strict_routes: flags.strict_routes,
         accept_dns: flags.accept_dns,
         offered_routes_only: flags.offered_routes_only,
         tailscale_exemption: flags.tailscale_exemption,
@@ -143,8 +172,12 @@ fn text(Preferences { host, ctrl }: &Preferences) -> String {
         |items: Vec<String>| if items.is_empty() { "none".to_owned() } else { items.join(",") };
     let overlap = host.overlap.to_possible_value().map(|value| value.get_name().to_owned());
     let trusted = host.trusted_interfaces.iter().map(|name| name.as_str().to_owned());
+    let accepted = match host.accepted_prefixes.as_slice() {
+        [] => host.accept_routes.to_string(),
+        prefixes => list(prefixes.iter().map(IpNet::to_string).collect()),
+    };
     let mut rows = vec![
-        ("accept-routes", host.accept_routes.to_string()),
+        ("accept-routes", accepted),
         ("accept-dns", host.accept_dns.to_string()),
         ("exit-lan-access", host.exit_lan_access.to_string()),
         ("overlap", overlap.unwrap_or_default()),
@@ -159,6 +192,7 @@ fn text(Preferences { host, ctrl }: &Preferences) -> String {
     rows.push(("tailscale-exemption", host.tailscale_exemption.to_string()));
     let transport = host.relay_transport.to_possible_value().map(|it| it.get_name().to_owned());
     rows.push(("relay-transport", transport.unwrap_or_default()));
+    rows.push(("strict-routes", host.strict_routes.to_string()));
     for known in &host.known_networks {
         let source = if known.is_trusted {
             "trusted by a user"

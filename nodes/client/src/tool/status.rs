@@ -133,6 +133,15 @@ fn text(status: &Status, verbose: bool) -> String {
     if status.ignores_routes {
         line("routes", "not accepted; to use them, run `cvlancli set --accept-routes`");
     }
+    if !status.accepted_routes.is_empty() {
+        let accepted = status.accepted_routes.join(", ");
+        line(
+            "routes",
+            &format!(
+                "accepted only for {accepted}; to use all, run `cvlancli set --accept-routes`"
+            ),
+        );
+    }
     if let Some(dns) = &status.dns {
         let has_failed = status.warnings.iter().any(|warning| warning.code.starts_with("dns_"));
         let is_off = dns.method == DnsStatus::HOSTS && !has_failed && status.lock.is_none();

@@ -321,6 +321,9 @@ pub struct Status {
     /// The UDP relays for which this machine has tickets.
     #[prost(message, repeated, tag = "40")]
     pub udp_relays: Vec<UdpRelayState>,
+    /// If it is not empty, the machine accepts only the routes to these prefixes.
+    #[prost(string, repeated, tag = "50")]
+    pub accepted_routes: Vec<String>,
 }
 
 /// What the data daemon knows about a UDP relay. Tools print it as JSON.

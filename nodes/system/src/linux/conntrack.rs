@@ -24,6 +24,12 @@ const NLA_F_NESTED: u16 = 0x8000;
 const NLA_HDRLEN: usize = 4;
 const NFGENMSG_BYTES: usize = 4;
 
+/// Returns true if the kernel already tracks the connections of this network namespace.
+pub fn is_tracking_connections() -> bool {
+    let count = std::fs::read_to_string("/proc/sys/net/netfilter/nf_conntrack_count");
+    count.is_ok_and(|count| count.trim() != "0")
+}
+
 /// Deletes the entries with exactly this connection mark, in all address families.
 pub fn delete_connections(mark: u32) -> io::Result<()> {
     let mut payload = vec![0; NFGENMSG_BYTES];

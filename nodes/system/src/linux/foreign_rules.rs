@@ -18,6 +18,8 @@ use std::ops::Range;
 
 /// The priorities that the kernel derives from those of a tunnel.
 const DERIVED: Range<u32> = 5160..5180;
+/// The priority of the first rules for an exit node.
+const EXIT_FIRST: u32 = 5181;
 /// The priority of the exceptions to an exit node.
 const EXIT_EXCEPTIONS: u32 = 5182;
 /// The priority of a tunnel's last rule.
@@ -64,11 +66,15 @@ pub(super) fn move_behind(netlink: &Netlink, plan: &RoutingPlan, ipv6: bool) -> 
 /// The tunnel to the exit node then runs inside the other VPN, as it does for any peer.
 pub(super) fn exempt_transports(netlink: &Netlink, ipv6: bool) -> io::Result<()> {
     let rules = netlink.dump_rules(ipv6)?;
-    let own = || rules.iter().filter(|rule| !is_foreign(rule) && priority(rule) == EXIT_EXCEPTIONS);
-    // The inverted rule exists while any tunnel of the machine uses an exit node.
-    let mut missing =
-        if own().any(is_inverted) { transport_marks(&rules) } else { BTreeSet::new() };
-    for rule in own().filter(|rule| !is_inverted(rule)) {
+    let own = rules.iter().filter(|rule| !is_foreign(rule) && priority(rule) == EXIT_EXCEPTIONS);
+    // The rule for the reverse path exists while any tunnel of the machine uses an exit node.
+    let is_reverse_path = |rule: &RuleMessage| {
+        let has_port = |it: &RuleAttribute| matches!(it, RuleAttribute::SourcePortRange(_));
+        !is_foreign(rule) && priority(rule) == EXIT_FIRST && rule.attributes.iter().any(has_port)
+    };
+    let has_exit = rules.iter().any(is_reverse_path);
+    let mut missing = if has_exit { transport_marks(&rules) } else { BTreeSet::new() };
+    for rule in own.filter(|rule| !is_inverted(rule)) {
         if mark_of(rule).is_some_and(|mark| !missing.remove(&mark)) {
             netlink.change(Message::DelRule(rule.clone()), 0)?;
         }
@@ -147,7 +153,7 @@ pub(super) fn find_shadowed(
     let samples = internet.chain(routes).filter(|(_, address)| address.is_ipv6() == ipv6);
     let local = Vec::from_iter(plan.local.iter().copied());
     samples.take(CHECKED_ROUTES_MAX).find_map(|(prefix, address)| {
-        let table = netlink.table_bypassing(device, address)?;
+        let table = netlink.table_bypassing(device, address, 0)?;
         let priority = rules.iter().find(|rule| selects(rule, table)).map(priority);
         // OpenVPN covers the internet with two routes of the main table, which count as local networks.
         let has_cause = priority.is_some() || table == MAIN && prefix.prefix_len() == 0;

@@ -13,6 +13,7 @@ mod foreign_rules;
 mod forwarding;
 mod forwarding_rules;
 pub mod helper;
+mod host_routes;
 mod hosts;
 mod interfaces;
 mod neighbours;
@@ -35,12 +36,13 @@ mod tun;
 mod upstream;
 mod watch;
 
-pub use conntrack::delete_connections;
+pub use conntrack::{delete_connections, is_tracking_connections};
 pub use dns_device::QueryDevice;
 pub use dns_rules::{CaptureRouting, RESPONSE_MARK, UNCAPTURED_MARK};
 pub use file_watch::FileWatch;
 pub use forwarding::{forwarding_set, is_forwarding, is_forwarding_from};
 pub use forwarding_rules::confine_forwarding;
+pub(crate) use host_routes::read_host_routes;
 pub use hosts::{
     NameBlock, entries, is_block_line, is_dns_name, is_hosts_name, record_section,
     system_hosts_file,
@@ -53,12 +55,13 @@ pub use neighbours::resolve_neighbour;
 pub use netlink::{interface_to, source_to};
 pub use nft::{FilterError, FilterTable, find_closed_firewall};
 pub use nft_watch::{RuleLoss, TableWatch};
-pub(crate) use route_feed::RouteFeed;
+pub(crate) use route_feed::{FeedRoute, RouteFeed};
 pub use routing::{
     DeviceRouting, MARK, block_routes, has_tunnel_routes, purge_rules, release_rules,
 };
 pub use search_list::search_domains;
 pub use sock_diag::find_round_trip;
+pub use sysctls::ephemeral_ports;
 pub use tailscale::{InputChain, read_tailnet};
 pub use tcp_sockets::{is_local_client, tcp_connections, tcp_listeners};
 pub use tun::{Tun, tun_owner};

@@ -8,7 +8,9 @@ use netlink_packet_core::{
     NLM_F_ACK, NLM_F_CREATE, NLM_F_DUMP, NLM_F_EXCL, NLM_F_REQUEST, NLMSG_DONE, NLMSG_ERROR,
     NetlinkHeader, NetlinkMessage, NetlinkPayload,
 };
-use netlink_packet_route::address::{AddressAttribute, AddressFlags, AddressMessage};
+use netlink_packet_route::address::{
+    AddressAttribute, AddressFlags, AddressHeaderFlags, AddressMessage,
+};
 use netlink_packet_route::link::{LinkFlags, LinkMessage};
 use netlink_packet_route::route::{
     RouteAddress, RouteAttribute, RouteFlags, RouteMessage, RouteProtocol, RouteScope, RouteType,
@@ -160,6 +162,20 @@ impl Netlink {
         Ok(names.collect())
     }
 
+    /// The interfaces with an IPv4 address that expires.
+    pub fn leased_interfaces(&self) -> io::Result<BTreeSet<u32>> {
+        let mut message = AddressMessage::default();
+        message.header.family = family(false);
+        let replies = self.dump(Message::GetAddress(message))?;
+        let leased = replies.iter().filter_map(|reply| match reply {
+            Message::NewAddress(AddressMessage { header, .. }) => {
+                (!header.flags.contains(AddressHeaderFlags::Permanent)).then_some(header.index)
+            }
+            _ => None,
+        });
+        Ok(leased.collect())
+    }
+
     /// Adds a route. Succeeds if it already exists.
     pub fn route_add(
         &self,
@@ -264,14 +280,15 @@ impl Netlink {
         Ok(routes.flatten().find_map(source))
     }
 
-    /// The table that routes a program's packets for `to`, if they leave by another interface than `device`.
-    pub fn table_bypassing(&self, device: u32, to: IpAddr) -> Option<u32> {
+    /// The table that routes packets for `to` with this mark, if they leave by another interface than `device`.
+    pub fn table_bypassing(&self, device: u32, to: IpAddr, mark: u32) -> Option<u32> {
         let mut message = RouteMessage::default();
         message.header.address_family = family(to.is_ipv6());
         message.header.destination_prefix_length = IpNet::from(to).prefix_len();
         // IPv6 always reports the table, and rejects this flag.
         message.header.flags.set(RouteFlags::LookupTable, to.is_ipv4());
-        message.attributes.push(RouteAttribute::Destination(to.into()));
+        message.attributes =
+            vec![RouteAttribute::Destination(to.into()), RouteAttribute::Mark(mark)];
         self.send(Message::GetRoute(message), NLM_F_ACK).ok()?;
 
         let Message::NewRoute(route) = self.read_replies().ok()?.pop()? else { return None };

@@ -3,12 +3,11 @@
 use super::interfaces::is_tunnel;
 use super::netlink::{Netlink, output_interface};
 use super::watch::{ADDRESSES, ROUTES, subscribe};
-use crate::own_networks::HostRoute;
 use ipnet::IpNet;
 use netlink_packet_core::{NetlinkMessage, NetlinkPayload};
 use netlink_packet_route::RouteNetlinkMessage as Message;
 use netlink_packet_route::route::{
-    RouteAddress, RouteAttribute, RouteMessage, RouteType, RouteVia,
+    RouteAddress, RouteAttribute, RouteMessage, RouteProtocol, RouteType, RouteVia,
 };
 use rustix::io::Errno;
 use rustix::net::netdevice::index_to_name;
@@ -21,6 +20,20 @@ use std::os::fd::OwnedFd;
 /// A longer notification counts as a change.
 const NOTIFICATION_BYTES_MAX: usize = 512;
 const LOOPBACK_INDEX: u32 = 1;
+
+/// A route or reject route in any table of the kernel.
+#[derive(Clone, Copy)]
+pub(crate) struct FeedRoute {
+    pub prefix: IpNet,
+    pub next_hop: Option<IpAddr>,
+    /// It is on-link, or leads into another VPN.
+    pub is_attached: bool,
+    pub(super) interface: u32,
+    pub(super) table: u32,
+    pub(super) protocol: RouteProtocol,
+    /// It applies only to packets with a certain TOS or source address.
+    pub(super) is_conditional: bool,
+}
 
 /// Omits the routes into the machine's own tunnel. Open a new feed after each change.
 #[derive(Debug)]
@@ -37,12 +50,12 @@ impl RouteFeed {
         Ok(Self { notifications, ifname: ifname.to_owned(), tunnels: BTreeMap::new() })
     }
 
-    pub fn visit_routes(&mut self, mut visit: impl FnMut(&HostRoute)) -> io::Result<()> {
+    pub fn visit_routes(&mut self, mut visit: impl FnMut(&FeedRoute)) -> io::Result<()> {
         Netlink::open()?.visit_routes(|route| self.parse(route).iter().for_each(&mut visit))
     }
 
     /// Returns true if an interface, an address or a relevant route may have changed since [`Self::open`]. Never blocks.
-    pub fn has_changed(&mut self, is_relevant: impl Fn(&HostRoute) -> bool) -> bool {
+    pub fn has_changed(&mut self, is_relevant: impl Fn(&FeedRoute) -> bool) -> bool {
         let mut buffer = [0; NOTIFICATION_BYTES_MAX];
         loop {
             let bytes = match recv(&self.notifications, &mut buffer[..], RecvFlags::DONTWAIT) {
@@ -61,8 +74,14 @@ impl RouteFeed {
         }
     }
 
+    /// `None` for a reject route.
+    pub(super) fn interface_name(&self, route: &FeedRoute) -> Option<String> {
+        let index = Some(route.interface).filter(|index| *index != LOOPBACK_INDEX)?;
+        index_to_name(&self.notifications, index).ok()
+    }
+
     /// Returns a route for each next hop.
-    fn parse(&mut self, route: &RouteMessage) -> Vec<HostRoute> {
+    fn parse(&mut self, route: &RouteMessage) -> Vec<FeedRoute> {
         use RouteType::{BlackHole, Prohibit, Unicast, Unreachable};
         if ![Unicast, BlackHole, Prohibit, Unreachable].contains(&route.header.kind) {
             return Vec::new();
@@ -71,11 +90,13 @@ impl RouteFeed {
         let mut hops = vec![(interface.unwrap_or(LOOPBACK_INDEX), &route.attributes)];
         // The kernel omits the destination of a default route.
         let mut prefix = IpNet::default();
+        let mut table = u32::from(route.header.table);
         for attribute in &route.attributes {
             match attribute {
                 RouteAttribute::Table(table) if super::dns_rules::is_capture_table(*table) => {
                     return Vec::new();
                 }
+                RouteAttribute::Table(id) => table = *id,
                 RouteAttribute::Destination(address) => {
                     let length = route.header.destination_prefix_length;
                     prefix =
@@ -95,7 +116,15 @@ impl RouteFeed {
             }))?;
             let next_hop = attributes.iter().find_map(next_hop);
             let is_on_link = next_hop.is_none() && index != LOOPBACK_INDEX;
-            Some(HostRoute { prefix, next_hop, is_attached: is_tunneled || is_on_link })
+            Some(FeedRoute {
+                prefix,
+                next_hop,
+                is_attached: is_tunneled || is_on_link,
+                interface: index,
+                table,
+                protocol: route.header.protocol,
+                is_conditional: route.header.tos != 0 || route.header.source_prefix_length != 0,
+            })
         });
         routes.collect()
     }

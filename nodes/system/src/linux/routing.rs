@@ -8,9 +8,9 @@
 //!             replies to the tunnel     ─► main, for the reverse-path check of peers inside a routed subnet
 //!  rule 5180  all packets               ─► TABLE: the plan's routes
 //!  rule 5181  from the device's address ─► specific routes of main, then TABLE_SOURCE: all but the machine's own networks
-//!  rule 5181  replies to the tunnel     ─► main ┐
-//!             packets out of the device ─► main ├ only with an exit node, which serves others over its own network
-//!  rule 5182  all packets               ─► main ┘ without its default route
+//!  rule 5181  replies to the tunnel     ─► main ┐ only with an exit node, which serves others over its own network
+//!             packets out of the device ─► main ┘
+//!  rule 5182  all packets               ─► main without its default route, while the machine's networks are unknown
 //!  rule 5183  all packets               ─► TABLE_INTERNET: the exit node, or else the plan's blocked routes
 //!  rule 32766 all packets               ─► main: the range, if no other network overlaps it
 //! ```
@@ -27,7 +27,7 @@ use super::forwarding_rules;
 use super::netlink::{KernelRoute, LOCAL, MAIN, Netlink, RouteKind, Rule, RuleSelector};
 use super::reply_rules;
 use super::source_rules;
-use super::sysctls::{Sysctls, sysctl_path};
+use super::sysctls::{Sysctls, source_mark_sysctls, sysctl_path};
 use crate::routing::{AddressRefused, RouteTarget, Routing, RoutingPlan, ShadowedRoute};
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use rustix::io::Errno;
@@ -49,6 +49,12 @@ const TABLE_INTERNET: u32 = 3_000_000;
 const TABLE_INSIDE: u32 = 2_000_000;
 const TABLE_SOURCE: u32 = 4_000_000;
 const TABLE: u32 = 1_000_000;
+
+/// Returns true for a table of any tunnel.
+pub(super) fn is_tunnel_table(table: u32) -> bool {
+    let bases = [TABLE, TABLE_INSIDE, TABLE_INTERNET, TABLE_SOURCE];
+    bases.iter().any(|base| u16::try_from(table.wrapping_sub(*base)).is_ok())
+}
 
 /// The kernel routing state of one device.
 pub struct DeviceRouting {
@@ -228,7 +234,7 @@ impl DeviceRouting {
             sources.retain(|source| source.is_ipv6() == ipv6 && (self.ipv6 || !ipv6));
             let mut routes = BTreeMap::new();
             if !sources.is_empty() {
-                routes.extend(self.plan.local.iter().map(|own| (*own, RouteTarget::Outside)));
+                routes.extend(&self.plan.source_routes);
                 // The kernel removes the halves with the device, and keeps the default route.
                 let all =
                     if ipv6 { Ipv6Net::default().into() } else { IpNet::V4(Ipv4Net::default()) };
@@ -238,7 +244,7 @@ impl DeviceRouting {
                 );
             }
             self.table_set(table, &routes, ipv6)?;
-            source_rules::set(&self.netlink, table, &sources, ipv6)
+            source_rules::set(&self.netlink, table, &sources, self.plan.sources_follow_main, ipv6)
         })
     }
 
@@ -257,11 +263,17 @@ impl DeviceRouting {
         let desired = if has_exit { &self.plan.internet } else { &self.plan.blocked_routes() };
         // At boot the local networks are still unknown. They must work even if this process dies before they appear.
         let awaits_network = self.plan.local.is_empty() && !desired.is_empty();
+        // With an exit node, the main table would give the internet to any route that DHCP announces.
+        let prefers_main = if has_exit { self.plan.has_full_tunnel } else { awaits_network };
         for_families(|ipv6| {
             let routes = self.table_set(table, desired, ipv6);
             if has_exit || awaits_network {
-                for rule in exit_rules(&self.ifname, self.port) {
-                    self.netlink.rule_add(&rule, ipv6)?;
+                let [reverse_path, from_device, main] = exit_rules(&self.ifname, self.port);
+                self.netlink.rule_add(&reverse_path, ipv6)?;
+                self.netlink.rule_add(&from_device, ipv6)?;
+                match prefers_main {
+                    true => self.netlink.rule_add(&main, ipv6)?,
+                    false => self.netlink.rule_remove(&main, ipv6)?,
                 }
             } else {
                 exit_rules_remove(&self.netlink, &self.ifname, self.port, ipv6)?;
@@ -355,6 +367,10 @@ impl DeviceRouting {
                 desired.extend(interfaces.iter().map(|interface| sysctl_path(interface, own)));
             }
         }
+        // A strict reverse-path filter expects a routed subnet's packets on the device, unless it sees their mark.
+        if !self.plan.fallback.is_empty() {
+            desired.extend(source_mark_sysctls(&self.ifname));
+        }
         self.sysctls.set(desired);
         Ok(())
     }
@@ -403,8 +419,7 @@ pub(super) fn table_set(
     Ok(!desired.is_empty() || !existing.is_empty())
 }
 
-/// The machine's local networks take precedence over the exit node, including those only in the
-/// main table.
+/// The rules that lead past the internet's table: for the reverse path, for forwarded packets, and for all local networks.
 fn exit_rules(ifname: &str, port: u16) -> [Rule; 3] {
     let [reverse_path, local_networks, _] = PRIORITIES_INTERNET;
     let rule = |priority, selector| Rule { table: MAIN, priority, selector, suppress_length: None };
@@ -452,10 +467,15 @@ pub fn block_routes(
     let netlink = Netlink::open()?;
     let table = TABLE_INTERNET + u32::from(port);
     for_families(|ipv6| {
-        if !netlink.routes(table, ipv6)?.is_empty() {
-            return Ok(());
+        if netlink.routes(table, ipv6)?.is_empty() {
+            table_set(&netlink, 0, table, routes, ipv6)?;
+        } else {
+            let exceptions = netlink.routes(TABLE_SOURCE + u32::from(port), ipv6)?;
+            let knew_networks = exceptions.values().any(|it| *it == RouteTarget::Outside);
+            if knew_networks {
+                return Ok(());
+            }
         }
-        table_set(&netlink, 0, table, routes, ipv6)?;
         let mut rules = exit_rules(ifname, port).into_iter().chain([internet_rule(port)]);
         rules.try_for_each(|rule| netlink.rule_add(&rule, ipv6))
     })
@@ -471,7 +491,7 @@ pub fn release_rules(ifname: &str, port: u16) -> io::Result<()> {
         netlink.rule_remove(&internet_rule(port), ipv6)?;
         exit_rules_remove(&netlink, ifname, port, ipv6)?;
         foreign_rules::exempt_transports(&netlink, ipv6)?;
-        source_rules::set(&netlink, source, &BTreeSet::new(), ipv6)?;
+        source_rules::set(&netlink, source, &BTreeSet::new(), false, ipv6)?;
         flush_table(&netlink, internet, ipv6)?;
         flush_table(&netlink, source, ipv6)?;
         reply_rules::release(&netlink, ipv6)

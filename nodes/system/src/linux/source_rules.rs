@@ -5,13 +5,14 @@
 
 use super::netlink::{MAIN, Netlink, Rule, RuleSelector};
 use super::routing::MARK;
+use crate::routing::wide_prefix_len;
 use std::collections::BTreeSet;
 use std::io;
 use std::net::IpAddr;
 
 const PRIORITY: u32 = 5181;
 
-/// The rules that come before the rule for the source's table, in their order.
+/// The rules that come before the rule for the source's table: for the tunnel's own packets, and for the specific routes.
 fn exceptions(source: IpAddr) -> [Rule; 2] {
     let main = |selector, suppress_length| Rule {
         table: MAIN,
@@ -19,12 +20,9 @@ fn exceptions(source: IpAddr) -> [Rule; 2] {
         selector,
         suppress_length,
     };
-    // Replies still reach pods and virtual machines behind a specific route. A shorter prefix leads
-    // off the machine's network.
-    let wide = if source.is_ipv6() { 48 } else { 16 };
     [
         main(RuleSelector::MarkedSource(source, MARK), None),
-        main(RuleSelector::Source(source), Some(wide)),
+        main(RuleSelector::Source(source), Some(wide_prefix_len(source.is_ipv6()))),
     ]
 }
 
@@ -33,6 +31,7 @@ pub(super) fn set(
     netlink: &Netlink,
     table: u32,
     sources: &BTreeSet<IpAddr>,
+    follows_main: bool,
     ipv6: bool,
 ) -> io::Result<()> {
     let rule = |source| Rule {
@@ -48,8 +47,12 @@ pub(super) fn set(
         }
     }
     for source in sources.iter().copied().filter(|source| source.is_ipv6() == ipv6) {
+        let [marked, specific] = exceptions(source);
+        if !follows_main {
+            netlink.rule_remove(&specific, ipv6)?;
+        }
         // Rules of one priority apply in the order of their creation, and an older version may have left the last one.
-        for exception in exceptions(source) {
+        for exception in [marked].into_iter().chain(follows_main.then_some(specific)) {
             if netlink.rule_create(&exception, ipv6)? {
                 netlink.rule_remove(&rule(source), ipv6)?;
             }

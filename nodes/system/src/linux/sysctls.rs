@@ -2,11 +2,13 @@
 //! them, Linux
 //! - answers ARP requests for all its addresses on every interface, so a local host with the same
 //!   address would lose its packets to this machine;
-//! - sends IPv6 packets for an address that it also holds with that address as their source.
+//! - sends IPv6 packets for an address that it also holds with that address as their source;
+//! - ignores the mark of a packet in its reverse-path check.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
-use std::path::PathBuf;
+use std::ops::RangeInclusive;
+use std::path::{Path, PathBuf};
 
 /// The kernel's default, and the required value.
 const OFF: &str = "0";
@@ -23,6 +25,27 @@ pub(crate) fn sysctl_path(interface: &str, address: IpAddr) -> PathBuf {
         IpAddr::V6(_) => format!("/proc/sys/net/ipv6/conf/{interface}/use_oif_addrs_only"),
     }
     .into()
+}
+
+/// `src_valid_mark` of each interface with a strict reverse-path filter, except `ifname`.
+pub(crate) fn source_mark_sysctls(ifname: &str) -> Vec<PathBuf> {
+    let conf = Path::new("/proc/sys/net/ipv4/conf");
+    let mode = |dir: &Path| std::fs::read_to_string(dir.join("rp_filter")).unwrap_or_default();
+    let global = mode(&conf.join("all"));
+    let entries = std::fs::read_dir(conf).into_iter().flatten().flatten().map(|it| it.path());
+    let interfaces =
+        entries.filter(|dir| !["all", "default", "lo", ifname].iter().any(|it| dir.ends_with(it)));
+    // The kernel uses the higher of the two values.
+    let strict = interfaces.filter(|dir| mode(dir).trim().max(global.trim()) == ON);
+    strict.map(|dir| dir.join("src_valid_mark")).collect()
+}
+
+/// The ports that the kernel gives to sockets that choose none; all ports if that is unknown.
+pub fn ephemeral_ports() -> RangeInclusive<u16> {
+    let text =
+        std::fs::read_to_string("/proc/sys/net/ipv4/ip_local_port_range").unwrap_or_default();
+    let mut ports = text.split_whitespace().map_while(|port| port.parse().ok());
+    ports.next().unwrap_or(1)..=ports.next().unwrap_or(u16::MAX)
 }
 
 impl Sysctls {
@@ -43,8 +66,8 @@ impl Sysctls {
                 match std::fs::write(&sysctl_path, ON) {
                     Ok(()) => _ = on.insert(sysctl_path),
                     Err(error) => tracing::warn!(
-                        "cannot enable {}: {error}; if a host on the LAN also uses this machine's \
-                         CVLAN address, that host may be unreachable. Set the sysctl to 1",
+                        "cannot enable {}: {error}; hosts whose addresses the CVLAN also uses may \
+                         be unreachable. Set the sysctl to 1",
                         sysctl_path.display()
                     ),
                 }

@@ -18,6 +18,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(30);
 pub(super) const ADDRESSES: u32 = 0x1 | 0x10 | 0x100;
 /// Multicast groups for routes and rules.
 pub(super) const ROUTES: u32 = 0x40 | 0x80 | 0x400 | 0x4_0000;
+/// The multicast group for IPv4 sysctls, such as `rp_filter`.
+const SYSCTLS: u32 = 0x80_0000;
 
 /// A subscription to the kernel's network notifications.
 pub struct Watch {
@@ -43,7 +45,7 @@ impl NetworkWatch for Watch {
     }
 
     fn with_routes() -> Self {
-        Self::of(ADDRESSES | ROUTES)
+        Self::of(ADDRESSES | ROUTES | SYSCTLS)
     }
 
     async fn changed(&mut self) {

@@ -8,8 +8,8 @@ use crate::MTU_MIN;
 use crate::bounds::InBounds;
 use crate::noise::{HEADER_BYTES, Session, TAG_BYTES};
 use crate::packet::{
-    Content, GsoPacket, IdentMessage, VNET_BYTES, addresses, content, deny_reply, frame_volume,
-    reject_route_reply, too_big_reply,
+    Content, GsoPacket, IdentMessage, Segment, VNET_BYTES, addresses, content, deny_reply,
+    frame_volume, reject_route_reply, too_big_reply,
 };
 use cvlan_system::heartbeat::Heartbeat;
 use rustix::event::PollFlags;
@@ -115,7 +115,7 @@ impl Plane {
             let filter = filter.filter(|filter| filter.has_rules());
             if is_rejected {
                 let _ = filter.is_some_and(allows);
-                self.reply(reject_route_reply(packet));
+                self.refuse(packet, reject_route_reply);
             } else if !was_removed {
                 // The rules may hide a peer with this address. It may also be about to join, so the sender gets no error.
                 let _ = filter.filter(|filter| filter.records_flows()).is_some_and(allows);
@@ -146,7 +146,17 @@ impl Plane {
     fn reject(&self, reason: DropReason, packet: &[u8]) {
         self.drops.add(reason, 1);
         self.record_lock_drop(reason, packet);
-        self.reply(deny_reply(packet));
+        self.refuse(packet, deny_reply);
+    }
+
+    /// The reply to a host outside the tunnel enters it while the packet filter's rules are missing, as in a firewall
+    /// reload. A reset would end that connection, which may be an administrator's SSH session.
+    fn refuse(&self, packet: &[u8], error: fn(&[u8]) -> Option<Vec<u8>>) {
+        let is_open = matches!(content(packet), Some(Content::Tcp { segment, .. }) if segment != Segment::Syn);
+        let may_be_outside = |(from, to, _)| self.peers().prefixes.may_be_outside(from, to);
+        if !(is_open && addresses(packet).is_some_and(may_be_outside)) {
+            self.reply(error(packet));
+        }
     }
 
     /// Tells the sender of an oversized packet the path MTU.

@@ -29,7 +29,7 @@ use cvlan_link::local::{DnsStatus, Warning};
 use cvlan_link::network_map::SharedMap;
 use cvlan_system::dns_capture::CaptureRouting;
 use cvlan_system::heartbeat::monitor_runtime;
-use cvlan_tunnel::{HostNetwork, Tunnel};
+use cvlan_tunnel::{AcceptedRoutes, HostNetwork, Tunnel};
 use ipnet::IpNet;
 use responder::Responder;
 use std::io;
@@ -179,7 +179,7 @@ impl<T: Tunnel> Daemon<T> {
             addresses: config.addresses.clone(),
             address: self.dns_address(),
             routes: self.routes.clone(),
-            ignores_routes: !self.preferences.values.accept_routes,
+            ignores_routes: self.accepted_routes() != AcceptedRoutes::All,
             docker_short_names: self.preferences.values.docker_short_names,
         });
         self.dns.state.send_if_modified(|known| {

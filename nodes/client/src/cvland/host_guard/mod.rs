@@ -7,6 +7,7 @@
 //! They therefore lack the flag `owner`.
 
 mod dropped;
+mod replies;
 mod rules;
 mod syntax;
 
@@ -16,14 +17,18 @@ use super::Daemon;
 use super::dns::{CaptureReport, is_user_defined_bridge};
 use super::forward::remove_table;
 use cvlan_base::fault::HOST_UNPROTECTED;
+use cvlan_base::net::internet::is_internet_wide;
 use cvlan_link::local::Warning;
+use cvlan_system::host_routes::RouteOrigin;
 use cvlan_system::interfaces::Interfaces;
 use cvlan_system::network_watch::{NetworkWatch, Watch};
 use cvlan_system::packet_filter::{
     FilterError, FilterTable, PacketFilter, RuleLoss, TableWatch, delete_connections,
+    ephemeral_ports, is_tracking_connections,
 };
 use cvlan_tunnel::Tunnel;
 use ipnet::IpNet;
+use replies::{ReplyRules, ReplyState};
 use rules::{ALL_INTERFACES, CONTAINER_DNS_MARK, GuardRules, GuardedState};
 use std::net::IpAddr;
 use std::time::Duration;
@@ -55,6 +60,8 @@ pub struct HostGuard {
     listing: String,
     /// The servers whose queries from containers keep their source address.
     dns_servers: Vec<IpAddr>,
+    /// Why the rules for replies are not in force.
+    reply_error: Option<String>,
     /// Until when the last firewall reload is reported.
     reload_reported_until: Option<Instant>,
 }
@@ -74,6 +81,7 @@ impl<T: Tunnel> Daemon<T> {
             capture: self.dns.report.subscribe(),
             warnings: self.host_guard.warnings.clone(),
             dns_servers: Vec::new(),
+            reply_error: None,
             reload_reported_until: None,
             script: String::new(),
             listing: String::new(),
@@ -92,10 +100,30 @@ impl<T: Tunnel> Daemon<T> {
             routes: self.tunnel.routes(),
             dns_address: self.dns_address(),
             trusted: trusted.map(|name| name.as_str().to_owned()).collect(),
+            replies: self.reply_state().unwrap_or_default(),
         };
         if *self.host_guard.state.borrow() != desired {
             self.host_guard.state.send_replace(desired);
         }
+    }
+
+    fn reply_state(&self) -> Option<ReplyState> {
+        let ranges = self.active_config()?.addresses.clone();
+        let scope = self.route_scope();
+        // An exit node takes the new connections of an announced route, but not its replies.
+        let displaced = self.host_routes.routes().iter().filter(|route| {
+            scope.has_exit
+                && route.origin > RouteOrigin::Connected
+                && !is_internet_wide(route.prefix)
+        });
+        let clients = scope.subnets.iter().copied().chain(displaced.map(|route| route.prefix));
+        let served = self.routes.local_subnets().map(|subnet| subnet.network);
+        Some(ReplyState {
+            ranges,
+            clients: IpNet::aggregate(&clients.collect()),
+            served: served.filter(|subnet| subnet.prefix_len() > 0).collect(),
+            rewrites_sources: self.origin_max() > RouteOrigin::Connected,
+        })
     }
 }
 
@@ -152,6 +180,14 @@ impl HostGuard {
                  with a flush of the firewall's own tables";
             warn(HOST_UNPROTECTED, detail.to_owned());
         }
+        if let Some(error) = &self.reply_error {
+            let detail = format!(
+                "hosts in a routed subnet get no replies if they connect to this machine outside \
+                 the tunnel: {error}, and nft_fib. Otherwise leave their subnet out of `cvlancli set \
+                 --accept-routes PREFIXES`"
+            );
+            warn("replies_tunneled", detail);
+        }
 
         let previous = self.warnings.send_replace(warnings.clone());
         for new in warnings.iter().filter(|new| !previous.contains(new)) {
@@ -161,7 +197,8 @@ impl HostGuard {
 
     async fn apply(&mut self) -> Result<(), FilterError> {
         let state = self.state.borrow_and_update().clone();
-        if !state.guards_host() {
+        if !state.guards_host() && state.replies.clients.is_empty() {
+            self.reply_error = None;
             self.script.clear();
             self.reload_reported_until = None;
             remove_table(&self.table).await;
@@ -173,7 +210,7 @@ impl HostGuard {
         dns_servers.extend(state.dns_address);
         let interfaces = Interfaces::read().unwrap_or_default();
         let networks = interfaces.container_networks();
-        if !networks.iter().any(|(name, _)| is_user_defined_bridge(name)) {
+        if !state.guards_host() || !networks.iter().any(|(name, _)| is_user_defined_bridge(name)) {
             dns_servers.clear();
         }
         let rules = GuardRules {
@@ -182,12 +219,26 @@ impl HostGuard {
             dns_servers: &dns_servers,
             interfaces: &interfaces,
         };
-        let script = rules.script(self.table.name());
+        let replies = ReplyRules {
+            ifname: &self.ifname,
+            state: &state.replies,
+            ephemeral_ports: ephemeral_ports(),
+            is_tracking: !networks.is_empty()
+                || !state.replies.served.is_empty()
+                || is_tracking_connections(),
+        };
+        let replies = Some(&replies).filter(|_| !state.replies.clients.is_empty());
+        let script = rules.script(self.table.name(), replies);
         if script == self.script && self.table.rules().await.is_ok_and(|now| now == self.listing) {
             return Ok(());
         }
 
-        self.table.apply(&script).await?;
+        // The replies need more of the kernel than the guard does.
+        self.reply_error = None;
+        if let Err(error) = self.table.apply(&script).await {
+            self.reply_error = replies.map(|_| error.to_string());
+            self.table.apply(&rules.script(self.table.name(), None)).await?;
+        }
         self.script = script;
         self.set_dns_servers(dns_servers);
         // This fails if a reload has just removed the table, which the watch then reports.

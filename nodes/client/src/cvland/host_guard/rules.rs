@@ -2,6 +2,7 @@
 //!
 //! The filter rules are stateless, because one `ct` expression would make the kernel track all connections of the host.
 
+use super::replies::{ReplyRules, ReplyState};
 use super::syntax::{chain, family};
 use crate::cvland::dns::is_user_defined_bridge;
 use cvlan_system::dns_capture::RESPONSE_MARK;
@@ -36,6 +37,7 @@ pub(super) struct GuardedState {
     pub dns_address: Option<IpAddr>,
     /// The interfaces that the administrator exempts.
     pub trusted: Vec<String>,
+    pub replies: ReplyState,
 }
 
 impl GuardedState {
@@ -54,14 +56,18 @@ pub(super) struct GuardRules<'a> {
 
 impl GuardRules<'_> {
     /// Renders a script that replaces the rules atomically. It keeps the chains, because removing a hook drops queued packets.
-    pub fn script(&self, table: &str) -> String {
+    pub fn script(&self, table: &str, replies: Option<&ReplyRules<'_>>) -> String {
+        let sets = replies.map(|replies| replies.sets(table)).unwrap_or_default();
+        let mut chains = replies.map(ReplyRules::chains).unwrap_or_default();
+        if self.state.guards_host() {
+            chains += &self.host_chains();
+        }
         format!(
             "add table inet {table}
 add set inet {table} {DROPPED} {{ type ifname; size 16; flags dynamic,timeout; timeout 10m; }}
 flush table inet {table}
 flush set inet {table} {DROPPED}
-table inet {table} {{\n{}}}\n",
-            self.host_chains()
+{sets}table inet {table} {{\n{chains}}}\n"
         )
     }
 

@@ -68,10 +68,9 @@ impl<T: Tunnel> Daemon<T> {
     }
 
     pub(super) fn update_coexistence(&self) {
-        let remote = self.routes.behind.iter().map(|subnet| subnet.network);
-        let remote = remote.filter(|subnet| {
-            self.preferences.values.accept_routes && overlaps(subnet, &IPV4_RANGE)
-        });
+        let accepted = self.accepted_routes();
+        let remote = self.routes.behind.iter().flat_map(|subnet| accepted.parts(subnet.network));
+        let remote = remote.filter(|subnet| overlaps(subnet, &IPV4_RANGE));
         let collisions =
             self.tunnel.conflicts().into_iter().filter_map(|conflict| match conflict {
                 Conflict::Tailnet(address) => Some(address),

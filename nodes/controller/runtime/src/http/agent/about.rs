@@ -16,6 +16,7 @@ use cvlan_core::relay_report::normalize_report;
 use cvlan_core::rules::DETAILS_LEVEL;
 use cvlan_core::ssh_state::is_version_outdated;
 use cvlan_core::state::Node;
+use cvlan_core::sync::ROUTE_LIMITS_MAX;
 use cvlan_core::sync::{ENDPOINTS_INTERVAL_MS, HEALTH_HEADER};
 use cvlan_core::{Actor, Command, Meta};
 use cvlan_proto::Message;
@@ -96,17 +97,23 @@ fn sanitize_lock(report: &v1::LockReport) -> v1::LockReport {
         let valid = all.iter().take(LOCK_NODES_MAX).filter_map(|id| id.parse::<NodeId>().ok());
         valid.map(|id| id.text()).collect()
     };
-    let prefixes = |all: &[String]| -> Vec<String> {
-        let valid = all.iter().take(LOCK_NODES_MAX).filter_map(|it| it.parse::<IpNet>().ok());
+    let prefixes = |all: &[String], limit: usize| -> Vec<String> {
+        let valid = all.iter().take(limit).filter_map(|it| it.parse::<IpNet>().ok());
         valid.map(|prefix| prefix.to_string()).collect()
     };
     let limits = report.limits.as_ref().map(|limits| v1::AddressLimits {
         ipv4_only: ids(&limits.ipv4_only),
         ipv4_exits: ids(&limits.ipv4_exits),
         ipv6_exits: ids(&limits.ipv6_exits),
-        routed: prefixes(&limits.routed),
+        routed: prefixes(&limits.routed, LOCK_NODES_MAX),
         routed_count: limits.routed_count.max(limits.routed.len() as u32),
-        closed_networks: prefixes(&limits.closed_networks),
+        closed_networks: prefixes(&limits.closed_networks, LOCK_NODES_MAX),
+        routes: limits.routes.as_ref().map(|routes| v1::RouteLimits {
+            local: prefixes(&routes.local, ROUTE_LIMITS_MAX),
+            local_count: routes.local_count.max(routes.local.len() as u32),
+            accepts_all: routes.accepts_all,
+            accepted: prefixes(&routes.accepted, ROUTE_LIMITS_MAX),
+        }),
     });
     v1::LockReport {
         limits,

@@ -40,7 +40,7 @@ enum Verdict {
 
 impl LockCheck<'_> {
     /// Blocks the thread while it asks another controller.
-    fn fetch_report(&self, node: &Node) -> Option<Arc<LockReport>> {
+    pub(super) fn fetch_report(&self, node: &Node) -> Option<Arc<LockReport>> {
         let app = self.live?;
         app.streams.lock_report(node.id).or_else(|| {
             let presence = self.tenant.presence.get(&node.id);

@@ -109,7 +109,9 @@ pub fn get(cx: &CallContext) -> Reply<v1::Chain> {
     };
     let receiver = destination.node.map(|node| check_end(node, &source));
     let sender = source.node.map(|node| {
-        shadowed::check(tenant, node, &destination).unwrap_or_else(|| check_end(node, &destination))
+        shadowed::check(tenant, node, &destination).unwrap_or_else(|| {
+            shadowed::amend(check_end(node, &destination), &locks, node, &destination)
+        })
     });
     let settings = app_settings(&source, &destination);
     let ssh = to.endpoint().node().and_then(|node| check_ssh(tenant, node, &explained.asked));

@@ -1,0 +1,112 @@
+//! Reports the parts of routed subnets that the machine's own routes keep outside the tunnel.
+
+use super::Daemon;
+use cvlan_base::fault::NETWORK_IS_OWN;
+use cvlan_base::sync::ROUTE_LIMITS_MAX;
+use cvlan_link::local::Warning;
+use cvlan_proto::v1;
+use cvlan_system::host_routes::{RouteOrigin, RouteScope};
+use cvlan_tunnel::{AcceptedRoutes, Conflict, LocalPart, Tunnel};
+use ipnet::IpNet;
+use std::collections::BTreeMap;
+
+/// Maximum number of parts that a warning names.
+const NAMED_MAX: usize = 4;
+
+impl<T: Tunnel> Daemon<T> {
+    pub(super) fn accepted_routes(&self) -> AcceptedRoutes {
+        let values = &self.preferences.values;
+        match values.accept_routes && values.accepted_prefixes.is_empty() {
+            true => AcceptedRoutes::All,
+            false => AcceptedRoutes::Only(values.accepted_prefixes.clone()),
+        }
+    }
+
+    pub(super) fn route_scope(&self) -> RouteScope {
+        let accepted = self.accepted_routes();
+        let subnets = self
+            .routes
+            .behind
+            .iter()
+            .map(|it| it.network)
+            .chain(self.routes.rejected.iter().copied());
+        let subnets = subnets.filter(|it| it.prefix_len() > 0).flat_map(|it| accepted.parts(it));
+        RouteScope { subnets: subnets.collect(), has_exit: self.routes.exit.is_some() }
+    }
+
+    /// One warning for each subnet and each kind of network, so that a hostile route cannot hide among those of pods.
+    pub(super) fn local_part_warnings(&self) -> Vec<Warning> {
+        let mut groups = BTreeMap::<_, Vec<LocalPart>>::new();
+        for part in self.tunnel.local_parts().iter() {
+            groups.entry((part.subnet, part.route.origin)).or_default().push(part.clone());
+        }
+        let warning = |((subnet, origin), parts): (_, Vec<LocalPart>)| Warning {
+            code: NETWORK_IS_OWN.to_owned(),
+            detail: describe(subnet, origin, &parts),
+            ..Warning::default()
+        };
+        groups.into_iter().map(warning).collect()
+    }
+
+    pub(super) fn route_limits(&self) -> v1::RouteLimits {
+        let mut by_subnet = BTreeMap::<IpNet, Vec<IpNet>>::new();
+        for part in self.tunnel.local_parts().iter().filter(|it| it.subnet.prefix_len() > 0) {
+            by_subnet.entry(part.subnet).or_default().push(part.route.prefix);
+        }
+        for conflict in self.tunnel.conflicts() {
+            match conflict {
+                Conflict::Network { network, .. } => {
+                    by_subnet.entry(network).or_default().push(network)
+                }
+                Conflict::Needed { network, address } => {
+                    by_subnet.entry(network).or_default().push(address.into());
+                }
+                _ => {}
+            }
+        }
+        let local = Vec::from_iter(by_subnet.values().flat_map(IpNet::aggregate));
+        v1::RouteLimits {
+            local: local.iter().take(ROUTE_LIMITS_MAX).map(IpNet::to_string).collect(),
+            local_count: local.len() as u32,
+            accepts_all: self.accepted_routes() == AcceptedRoutes::All,
+            accepted: self
+                .preferences
+                .values
+                .accepted_prefixes
+                .iter()
+                .map(IpNet::to_string)
+                .collect(),
+        }
+    }
+}
+
+fn describe(subnet: IpNet, origin: RouteOrigin, parts: &[LocalPart]) -> String {
+    let name = |LocalPart { route, .. }: &LocalPart| match &route.interface {
+        Some(interface) => format!("{} on {interface}", route.prefix),
+        None => format!("{} (a reject route)", route.prefix),
+    };
+    let mut names = Vec::from_iter(parts.iter().take(NAMED_MAX).map(name)).join(", ");
+    if parts.len() > NAMED_MAX {
+        names += &format!(" and {} more", parts.len() - NAMED_MAX);
+    }
+    let strict = "to keep them in the tunnel, run `cvlancli set --strict-routes`";
+    if subnet.prefix_len() == 0 {
+        return format!(
+            "packets for {names} bypass the exit node, because this machine has a static route there; {strict}"
+        );
+    }
+    let (cause, remedy) = match origin {
+        RouteOrigin::Internal => (
+            "this machine has its own route",
+            "to reach both, give the subnet another prefix with `cvlanctl route update --as`",
+        ),
+        RouteOrigin::Connected => ("that is a local network; they are not encrypted", strict),
+        RouteOrigin::Static => ("this machine has a static route; they are not encrypted", strict),
+        RouteOrigin::Announced => {
+            ("DHCP or a router advertisement has announced a route; they are not encrypted", strict)
+        }
+    };
+    format!(
+        "the CVLAN routes {subnet}, but packets for {names} stay local, because {cause}; {remedy}"
+    )
+}

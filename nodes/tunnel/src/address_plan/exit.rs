@@ -1,0 +1,69 @@
+//! Decides which packets bypass an exit node. No I/O.
+//!
+//! The plan lists the machine's routes that may, so a route that DHCP adds later never takes a packet.
+
+use super::{AddressPlan, LocalPart};
+use crate::{HostNetwork, PrefixAction, PrefixTable};
+use cvlan_base::net::internet::{host_local_ranges, is_internet_wide, is_on_internet, is_private};
+use cvlan_system::host_routes::{HostRoute, RouteOrigin};
+use cvlan_system::routing::RouteTarget;
+use ipnet::{IpNet, Ipv4Net, Ipv6Net};
+use std::collections::BTreeSet;
+
+impl AddressPlan {
+    /// The two /1 routes lead into the tunnel, and the kernel removes them with the TUN device. The
+    /// default route then applies and drops packets, so nothing leaks.
+    pub(super) fn add_exit_routes(
+        &mut self,
+        networks: &BTreeSet<IpNet>,
+        prefixes: &PrefixTable,
+        host: &HostNetwork,
+    ) {
+        let routing = &mut self.routing;
+        for default_route in [IpNet::V4(Ipv4Net::default()), IpNet::V6(Ipv6Net::default())] {
+            routing.internet.insert(default_route, RouteTarget::Unreachable);
+            let halves = default_route.subnets(1).into_iter().flatten();
+            let halves = halves.filter(|_| networks.contains(&default_route));
+            routing.internet.extend(halves.map(|half| (half, RouteTarget::Tunnel)));
+        }
+
+        let main = || host.routes.iter().filter(|route| route.is_in_main);
+        routing.has_full_tunnel = main().any(|route| {
+            route.origin == RouteOrigin::Internal
+                && route.interface.is_some()
+                && is_internet_wide(route.prefix)
+        });
+        let mut outside = Vec::from_iter(host_local_ranges().chain(host.tailnet.prefixes()));
+        for route in main().filter(|route| bypasses_exit(route, host)) {
+            outside.push(route.prefix);
+            if route.origin == RouteOrigin::Static && !is_private(route.prefix) {
+                let internet = IpNet::new(route.prefix.addr(), 0).unwrap_or_default().trunc();
+                self.local_parts.push(LocalPart::new(internet, route));
+            }
+        }
+
+        // The route to the controllers also leads to a relay, and to a proxy in front of them. The exit node cannot reach
+        // a host at this machine's site. A strict reverse-path filter would drop the default gateway's ARP requests.
+        let at_site =
+            host.gateways.iter().chain(&host.name_servers).filter(|it| !is_on_internet(**it));
+        let gateway = host.gateways.iter().find(|it| it.is_ipv4() && !host.is_strict);
+        outside.extend(
+            host.controllers.iter().chain(at_site).chain(gateway).map(|it| IpNet::from(*it)),
+        );
+        outside.extend(prefixes.with_action(PrefixAction::Local));
+        routing.internet.extend(outside.into_iter().map(|prefix| (prefix, RouteTarget::Outside)));
+
+        // An exception may contain a prefix of the CVLAN, which must stay blocked while the device is gone.
+        routing.internet.extend(routing.blocked_prefixes().collect::<Vec<_>>());
+    }
+}
+
+/// An exit node forwards no private addresses, so any route may take those.
+fn bypasses_exit(route: &HostRoute, host: &HostNetwork) -> bool {
+    let is_trusted = match route.origin {
+        RouteOrigin::Internal | RouteOrigin::Connected => true,
+        RouteOrigin::Static => !host.is_strict,
+        RouteOrigin::Announced => false,
+    };
+    is_private(route.prefix) || is_trusted && !is_internet_wide(route.prefix)
+}
