@@ -173,7 +173,7 @@ stop_units cvlan-helper.socket
 find /run/wireguard -lname '/run/cvlan/*' -delete 2>/dev/null || true
 # Removes the peers from /etc/hosts, because they become unreachable.
 cvlan-ctrl remove-names || true
-# Removes the routing rules of a cvland that was killed. In a chroot, the rules would be those of the host's cvland.
+# Removes the device and the routing rules of a cvland that was killed. In a chroot, the rules would be those of the host's cvland.
 if [ -d /run/systemd/system ]; then
   settings=$(grep -sE '^CVLAN_(IFNAME|LISTEN_PORT|CVLAND_STATE_DIR)=[^ ]*$' /etc/cvlan/machine.env | tr -d "\"'")
   env $settings cvland --clean-up || true

@@ -11,6 +11,7 @@
 mod host_guard;
 mod host_routes;
 mod reject_routes;
+mod restarts;
 mod ssh_ident;
 mod web_page;
 mod workers;
@@ -114,6 +115,11 @@ impl Daemon {
         if dir.join("clocks.so").exists() {
             command.env("LD_PRELOAD", dir.join("clocks.so")).env("CLOCKS", dir.join("clocks"));
         }
+        if dir.join("notify").exists() {
+            command.env("NOTIFY_SOCKET", dir.join("notify"));
+        }
+        // A test may replace a program that the daemon runs.
+        command.env("PATH", format!("{}:{}", dir.display(), std::env::var("PATH").unwrap()));
         let mut child = command.stdin(Stdio::null()).spawn().unwrap();
         wait_for("cvland listens", || {
             assert!(child.try_wait().unwrap().is_none(), "cvland ended");

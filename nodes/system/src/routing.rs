@@ -123,6 +123,9 @@ pub trait Routing: Sized {
     /// Opens routing for the device with this name and index, and a tunnel on this UDP port.
     fn open(ifname: &str, device: u32, port: u16) -> io::Result<Self>;
 
+    /// Takes over the addresses and routes that the previous daemon has left on the device. Call it before the first plan.
+    fn inherit(&mut self) -> io::Result<()>;
+
     /// Applies a new plan, or restores missing parts of the current one.
     fn set(&mut self, plan: RoutingPlan) -> Result<(), AddressRefused>;
 

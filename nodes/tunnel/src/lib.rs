@@ -407,8 +407,8 @@ pub trait Tunnel: Send {
     /// Takes the tunnel down, removing the device, the socket and all peers.
     fn down(&mut self) -> impl Future<Output = ()> + Send;
 
-    /// Takes the tunnel down until another process brings it up. Packets for subnets and for the
-    /// exit node are rejected meanwhile.
+    /// Takes the tunnel down until another process brings it up. The device waits for that process,
+    /// and packets for peers, subnets and the exit node are dropped meanwhile.
     fn hand_over(&mut self) -> impl Future<Output = ()> + Send {
         self.down()
     }

@@ -19,7 +19,7 @@ use crate::{Consent, ExitDns, IdentHook, LocalPart, LockDrop, UdpRelayStatus, Wo
 use cvlan_system::routing::{
     DeviceRouting, MARK, RouteTarget, Routing, RoutingPlan, release_rules,
 };
-use cvlan_system::tun_device::{Tun, TunDevice};
+use cvlan_system::tun_device::{Tun, TunDevice, remove_kept_device};
 use ipnet::IpNet;
 use std::collections::BTreeMap;
 use std::io;
@@ -71,6 +71,7 @@ pub struct WireGuard {
     exit_dns: Option<Arc<dyn ExitDns>>,
     ident_hook: Option<Arc<dyn IdentHook>>,
     timestamp_floor: Duration,
+    keeps_device_after_crash: bool,
 }
 
 struct LostDevice {
@@ -137,7 +138,13 @@ impl WireGuard {
             exit_dns: None,
             ident_hook: None,
             timestamp_floor: Duration::ZERO,
+            keeps_device_after_crash: false,
         }
+    }
+
+    /// Keeps the TUN device if this process dies. Its routes swallow packets meanwhile, so a restart must be certain.
+    pub fn keep_device_after_crash(&mut self, is_kept: bool) {
+        self.keeps_device_after_crash = is_kept;
     }
 
     /// Creates a tunnel in userspace mode: it has no TUN device, needs no privileges, and changes
@@ -160,7 +167,11 @@ impl WireGuard {
                 Some(stack) => HostStack::User(stack.clone()),
                 None => {
                     let queues = self.device.workers.count();
-                    HostStack::Kernel(Tun::open(ifname, self.device.mtu, queues).map_err(failed)?)
+                    let mut tun = Tun::open(ifname, self.device.mtu, queues).map_err(failed)?;
+                    if self.keeps_device_after_crash {
+                        warn_unless_kept(ifname, tun.keep_after_crash());
+                    }
+                    HostStack::Kernel(tun)
                 }
             };
             self.transport.paths().clear();
@@ -275,6 +286,9 @@ impl Tunnel for WireGuard {
             return self.stop().await;
         }
         self.stop().await;
+        if let Err(error) = remove_kept_device(&self.device.ifname) {
+            tracing::warn!("cannot delete {}: {error}; it expires by itself", self.device.ifname);
+        }
         if let Err(error) = release_rules(&self.device.ifname, self.device.listen_port) {
             tracing::warn!(
                 "cannot remove the tunnel's routing rules, so packets for subnets or the \
@@ -284,7 +298,14 @@ impl Tunnel for WireGuard {
     }
 
     async fn hand_over(&mut self) {
-        if self.stack.is_some() { self.down().await } else { self.stop().await }
+        if self.stack.is_some() {
+            return self.down().await;
+        }
+        self.lost = None;
+        if let Some(Running { plane, host: HostStack::Kernel(tun), .. }) = self.running.take() {
+            plane.stop().await;
+            warn_unless_kept(&self.device.ifname, tun.hand_over());
+        }
     }
 
     async fn restart(&mut self) {
@@ -478,7 +499,11 @@ impl HostStack {
     fn connect(&self, plane: &Arc<Plane>, ifname: &str, port: u16) -> io::Result<HostRouting> {
         Ok(match self {
             Self::Kernel(tun) => {
-                HostRouting::Kernel(Box::new(DeviceRouting::open(ifname, tun.index()?, port)?))
+                let mut routing = DeviceRouting::open(ifname, tun.index()?, port)?;
+                if tun.is_inherited() {
+                    routing.inherit()?;
+                }
+                HostRouting::Kernel(Box::new(routing))
             }
             Self::User(stack) => {
                 stack.connect(PacketPort::new(plane));
@@ -694,6 +719,15 @@ impl Running {
     /// yet.
     fn is_removed(&self) -> bool {
         self.plane.plane.is_failed() || self.host.is_removed()
+    }
+}
+
+fn warn_unless_kept(ifname: &str, result: io::Result<()>) {
+    if let Err(error) = result {
+        tracing::warn!(
+            "cannot keep {ifname} for the next cvland: {error}; devices and routes on it will be \
+             deleted with it. Check that `sh` and `sleep` are installed"
+        );
     }
 }
 

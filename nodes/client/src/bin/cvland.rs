@@ -66,7 +66,8 @@ preferences.json (the settings of `cvlancli set`, and known networks), \
 addresses.json (last known controller addresses), connections.bin (connection tracking table, \
 saved across restarts), flows.open or flows.bin (unsent flow logs, if they are on).
 Log: stderr; CVLAN_LOG=debug shows more.
-SIGTERM removes the TUN device and exits.
+SIGTERM removes the TUN device and exits. SIGUSR1 exits, and keeps the device for the next cvland \
+for 15 seconds.
 Exit: 0 stopped on request, 1 failed, 2 usage."
 )]
 struct Args {
@@ -120,7 +121,7 @@ struct Args {
     /// name may then resolve to a node of the same name
     #[arg(long, env = "CVLAN_DOCKER_SHORT_NAMES", value_name = "BOOL", value_parser = FalseyValueParser::new(), num_args = 0..=1, require_equals = true, default_missing_value = "true", hide_possible_values = true)]
     docker_short_names: Option<bool>,
-    /// Remove the routing rules that a killed cvland has left behind, and exit. Pass the --ifname and --listen-port
+    /// Remove the device and the routing rules that an earlier cvland has left behind, and exit. Pass the --ifname and --listen-port
     /// that it ran with
     #[arg(long)]
     clean_up: bool,
@@ -207,6 +208,7 @@ async fn run(args: &Args) -> Result<ExitCode> {
             Some((stack, _)) => WireGuard::with_user_stack(device, stack.clone()),
             None => WireGuard::new(device),
         };
+        tunnel.keep_device_after_crash(daemon::is_service());
         port = tunnel.relay_port();
         tunnel
     })?;

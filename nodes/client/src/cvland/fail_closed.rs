@@ -16,7 +16,9 @@ use super::{Daemon, tunnel_config};
 use crate::preferences::{KnownNetwork, NetworkId};
 use crate::{removal_mark, state_file};
 use anyhow::{Context, Result};
+use cvlan_system::dns_capture::CaptureRouting;
 use cvlan_system::routing::{RouteTarget, block_routes, purge_rules};
+use cvlan_system::tun_device::remove_kept_device;
 use cvlan_tunnel::Tunnel;
 use cvlan_tunnel_state::files::replace;
 use ipnet::IpNet;
@@ -96,8 +98,13 @@ pub(crate) async fn release_service_block() -> Result<()> {
     clean_up(&ifname, port).await
 }
 
-/// Removes the rules and tables that a killed process has left.
+/// Removes the device, rules and tables that an earlier process has left.
 pub async fn clean_up(ifname: &str, port: u16) -> Result<()> {
+    let removed = remove_kept_device(ifname).with_context(|| format!("cannot delete {ifname}"));
+    remove_rules(ifname, port).await.and(removed)
+}
+
+async fn remove_rules(ifname: &str, port: u16) -> Result<()> {
     remove_name_guard(port).await;
     remove_dns_guard(port).await;
     remove_host_guard(port).await;
@@ -136,8 +143,11 @@ pub async fn block_private_traffic(state_dir: &Path) -> Result<()> {
     let preferences = PreferenceFile::open(state_dir).ok().and_then(|file| file.saved);
     let is_down = preferences.is_some_and(|preferences| preferences.is_down);
     let Some(plan) = read_plan(state_dir).filter(|_| !is_down) else { return Ok(()) };
+    let installed = plan.install().await;
+    // The device of a crashed daemon is kept, and would swallow the queries for all other names.
+    let released = CaptureRouting::new(&plan.ifname, plan.port).release();
     release_container_dns();
-    plan.install().await
+    installed.and(released.context("cannot remove the routing rules for DNS"))
 }
 
 /// Ends a block for another device or port than `tunnel`, because the daemon would not take it over.
@@ -146,7 +156,10 @@ pub async fn release_other_block(state_dir: &Path, tunnel: Option<(&str, u16)>) 
     if tunnel == Some((&ifname, port)) {
         return;
     }
-    let released = clean_up(&ifname, port).await;
+    let released = match tunnel {
+        Some((same, _)) if same == ifname => remove_rules(&ifname, port).await,
+        _ => clean_up(&ifname, port).await,
+    };
     if let Err(error) = released.and_then(|()| Ok(fs::remove_file(state_dir.join(FILE))?)) {
         tracing::warn!(
             "cannot clean up after the previous tunnel device, so the routes of {ifname} may \

@@ -624,6 +624,7 @@ impl<T: Tunnel> Daemon<T> {
     pub async fn hand_over(&mut self) {
         self.block_names_for_restart().await;
         self.prepare_stop().await;
+        self.keep_host_guard();
         self.tunnel.hand_over().await;
         self.connections.save();
         self.flow_log.close();

@@ -1,5 +1,5 @@
-//! Ends a hung `cvland`, because the machine's DNS queries pass through it. The TUN device
-//! disappears with the process, and queries then reach the network's servers directly.
+//! Ends a hung `cvland`, because the machine's DNS queries pass through it. After its exit,
+//! queries reach the network's servers directly.
 //!
 //! The process exits if a monitored thread stalls. systemd kills it if the whole process is
 //! stopped. The main loop is not monitored, because it waits for the disk.

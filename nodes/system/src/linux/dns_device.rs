@@ -90,7 +90,7 @@ impl QueryDevice {
         Ok(opened)
     }
 
-    /// Removes the filters of a killed process. They outlive it if the operator has made the tunnel's device persistent.
+    /// Removes the filters of a killed process. They remain as long as the tunnel's device does.
     pub fn clean_up(tunnel: &str) {
         if let (Ok(netlink), Ok(tunnel)) = (Netlink::open(), index_of(tunnel)) {
             remove_filters(&netlink, tunnel);

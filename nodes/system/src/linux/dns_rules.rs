@@ -4,8 +4,8 @@
 //!  rule 5170  from programs or containers; unmarked; UDP to port 53  ─► TABLE_UDP: the name servers
 //!             the same for TCP                                       ─► TABLE_TCP
 //! ```
-//! A rule without routes has no effect. So a killed process, or an older version that creates the same
-//! device, leaves name resolution intact. Each tunnel of a machine takes its own priority.
+//! A rule without routes has no effect. So name resolution works once a killed process's device is gone, even if an
+//! older version creates the same device. Each tunnel of a machine takes its own priority.
 
 use super::dns_device::QueryDevice;
 use super::netlink::{DnsSelector, Netlink, Rule, RuleSelector};

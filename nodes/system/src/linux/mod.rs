@@ -15,6 +15,7 @@ mod forwarding_rules;
 pub mod helper;
 mod host_routes;
 mod hosts;
+mod inherited_plan;
 mod interfaces;
 mod neighbours;
 mod netlink;
@@ -33,6 +34,7 @@ mod tailscale;
 mod tailscale_0_5;
 mod tcp_sockets;
 mod tun;
+mod tun_keeper;
 mod upstream;
 mod watch;
 
@@ -65,6 +67,7 @@ pub use sysctls::ephemeral_ports;
 pub use tailscale::{InputChain, read_tailnet};
 pub use tcp_sockets::{is_local_client, tcp_connections, tcp_listeners};
 pub use tun::{Tun, tun_owner};
+pub use tun_keeper::remove_kept_device;
 pub use upstream::{NameServerWatch, first_name_server, has_default_route, name_servers};
 pub use watch::Watch;
 

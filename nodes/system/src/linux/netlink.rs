@@ -443,7 +443,7 @@ fn address_message(device: u32, address: &IpNet) -> AddressMessage {
     message
 }
 
-fn network_read(found: &AddressMessage) -> Option<IpNet> {
+pub(super) fn network_read(found: &AddressMessage) -> Option<IpNet> {
     let address = found.attributes.iter().find_map(|attribute| match attribute {
         AddressAttribute::Address(address) => Some(*address),
         _ => None,
@@ -491,7 +491,8 @@ fn route_message(device: u32, route: &KernelRoute) -> RouteMessage {
     message
 }
 
-fn route_read(route: &RouteMessage, wanted: u32) -> Option<(IpNet, RouteTarget)> {
+/// The table and the prefix of a route.
+pub(super) fn route_destination(route: &RouteMessage) -> Option<(u32, IpNet)> {
     let mut table = u32::from(route.header.table);
     // The kernel omits the destination of a default route.
     let mut address: IpAddr = match route.header.address_family {
@@ -506,13 +507,17 @@ fn route_read(route: &RouteMessage, wanted: u32) -> Option<(IpNet, RouteTarget)>
             _ => {}
         }
     }
+    Some((table, IpNet::new(address, route.header.destination_prefix_length).ok()?))
+}
+
+fn route_read(route: &RouteMessage, wanted: u32) -> Option<(IpNet, RouteTarget)> {
     let target = match route.header.kind {
         RouteType::Throw => RouteTarget::Outside,
         RouteType::Unreachable => RouteTarget::Unreachable,
         RouteType::Unicast => RouteTarget::Tunnel,
         _ => return None,
     };
-    let range = IpNet::new(address, route.header.destination_prefix_length).ok()?;
+    let (table, range) = route_destination(route)?;
     (table == wanted).then_some((range, target))
 }
 

@@ -63,6 +63,11 @@ impl Settings {
         !self.servers.link.is_empty()
     }
 
+    /// Returns true if the link has this routing domain.
+    pub fn routes_domain(&self, domain: &str) -> bool {
+        self.domains.link.contains(&format!("~{domain}"))
+    }
+
     /// Returns true if another link or the global configuration has a search domain.
     pub fn has_other_search_domain(&self) -> bool {
         self.domains.others.iter().any(|domain| !domain.starts_with('~') && domain != ".")

@@ -77,6 +77,11 @@ impl Routing for DeviceRouting {
         Ok(Self { netlink, ifname, device, port, plan, ipv6: true, sysctls, logged })
     }
 
+    fn inherit(&mut self) -> io::Result<()> {
+        self.plan = super::inherited_plan::read(&self.netlink, self.device)?;
+        Ok(())
+    }
+
     fn set(&mut self, plan: RoutingPlan) -> Result<(), AddressRefused> {
         let before = std::mem::replace(&mut self.plan, plan);
         let result = self.netlink.set_link_up(self.device);
@@ -499,7 +504,7 @@ pub fn release_rules(ifname: &str, port: u16) -> io::Result<()> {
     CaptureRouting::new(ifname, port).release()
 }
 
-/// Returns true if the table of this port has routes into a device. They vanish with a daemon's device.
+/// Returns true if the table of this port has routes into a device. They outlive a daemon while its device is kept.
 pub fn has_tunnel_routes(port: u16) -> bool {
     let device = Netlink::open().and_then(|it| it.table_device(TABLE + u32::from(port), false));
     device.is_ok_and(|device| device.is_some())
@@ -515,12 +520,7 @@ pub fn purge_rules(ifname: &str, port: u16) -> io::Result<()> {
 }
 
 fn flush_table(netlink: &Netlink, table: u32, ipv6: bool) -> io::Result<()> {
-    // Routes into the tunnel are removed with the device.
-    let routes = netlink.routes(table, ipv6)?.into_iter();
-    for (range, target) in routes.filter(|(_, target)| *target != RouteTarget::Tunnel) {
-        netlink.route_remove(0, &KernelRoute { table, range, kind: RouteKind::To(target) })?;
-    }
-    Ok(())
+    table_set(netlink, 0, table, &BTreeMap::new(), ipv6).map(drop)
 }
 
 /// Runs the action for IPv4, and for IPv6 if the kernel supports it.

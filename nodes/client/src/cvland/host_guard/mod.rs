@@ -90,6 +90,15 @@ impl<T: Tunnel> Daemon<T> {
         guard
     }
 
+    /// Leaves the rules to the next daemon.
+    pub(super) fn keep_host_guard(&self) {
+        // Without a notification, because the rules stay the same.
+        self.host_guard.state.send_if_modified(|state| {
+            state.is_handed_over = true;
+            false
+        });
+    }
+
     pub(super) fn update_host_guard(&self) {
         let addresses = self.active_config().into_iter().flat_map(|config| &config.addresses);
         let trusted = self.preferences.values.trusted_interfaces.iter();
@@ -101,6 +110,7 @@ impl<T: Tunnel> Daemon<T> {
             dns_address: self.dns_address(),
             trusted: trusted.map(|name| name.as_str().to_owned()).collect(),
             replies: self.reply_state().unwrap_or_default(),
+            is_handed_over: false,
         };
         if *self.host_guard.state.borrow() != desired {
             self.host_guard.state.send_replace(desired);
@@ -128,7 +138,7 @@ impl<T: Tunnel> Daemon<T> {
 }
 
 impl HostGuard {
-    /// Runs until the daemon is dropped, and then removes the rules.
+    /// Runs until the daemon is dropped, and then removes the rules, except for a restart.
     pub async fn run(mut self) {
         loop {
             let expiry = self.reload_reported_until;
@@ -143,7 +153,9 @@ impl HostGuard {
             }
             self.reconcile().await;
         }
-        remove_table(&self.table).await;
+        if !self.state.borrow().is_handed_over {
+            remove_table(&self.table).await;
+        }
         self.set_dns_servers(Vec::new());
     }
 

@@ -38,6 +38,8 @@ pub(super) struct GuardedState {
     /// The interfaces that the administrator exempts.
     pub trusted: Vec<String>,
     pub replies: ReplyState,
+    /// The addresses outlive this process, so the rules must too.
+    pub is_handed_over: bool,
 }
 
 impl GuardedState {

@@ -79,6 +79,8 @@ struct Link {
     name_guard: Option<NameGuard>,
     /// The inputs of the last successful update.
     applied: Option<Inputs>,
+    /// The link may still have the settings of the previous daemon.
+    is_unchecked: bool,
 }
 
 impl Inputs {
@@ -124,6 +126,16 @@ impl SearchMode {
 impl Link {
     /// Brings resolved in line with `inputs`. Unchanged inputs cost no call unless `is_check` is set.
     async fn sync(&mut self, inputs: Option<Inputs>, is_check: bool) -> Result<(), SyncError> {
+        // The canary domain distinguishes a daemon's settings from an administrator's.
+        if self.is_unchecked
+            && inputs.is_none()
+            && resolved::read_settings(&self.ifname)
+                .await
+                .is_ok_and(|it| it.routes_domain(DOH_CANARY))
+        {
+            resolved::revert_link(&self.ifname).await?;
+        }
+        self.is_unchecked = false;
         let is_changed = self.applied != inputs;
         if !is_changed && !is_check {
             return Ok(());
@@ -164,7 +176,7 @@ impl Link {
 
 impl<T: Tunnel> Daemon<T> {
     /// Starts the task that configures systemd-resolved. It needs no shutdown, because the settings
-    /// disappear with the device.
+    /// disappear with the device, or the next daemon takes them over.
     pub fn start_resolved(&self, search_mode: SearchMode) {
         let link = Link {
             search_mode,
@@ -172,6 +184,7 @@ impl<T: Tunnel> Daemon<T> {
             port: self.listen_port,
             name_guard: Some(self.name_guard()),
             applied: None,
+            is_unchecked: true,
         };
         let warnings = self.dns.resolved_warnings.clone();
         let (state, capture) = (self.dns.state.subscribe(), self.dns.report.subscribe());
