@@ -16,6 +16,7 @@ mod connect_proxy;
 mod dns_capture;
 mod dns_kit;
 mod exit_dns;
+mod exit_failover;
 mod flows;
 mod ipv6_off;
 mod join;

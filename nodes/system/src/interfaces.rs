@@ -14,6 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 
+pub use crate::platform::is_uplink_down;
 pub use crate::platform::{
     NameServerWatch, first_name_server, has_carrier, has_default_route, host_addresses,
     interface_exists, is_ipv6_off, name_servers, packets_of, resolve_neighbour, search_domains,

@@ -148,18 +148,23 @@ when the remote side has finished sending.")]
     /// available exit nodes
     #[command(after_help = "\
 Examples:
-  cvlancli exit        list the exit nodes and show which one is in use
-  cvlancli exit gw     route internet traffic through gw, also after restarts
-  cvlancli exit off    use this machine's own internet connection again
+  cvlancli exit          list the exit nodes and show which one is in use
+  cvlancli exit gw       route internet traffic through gw, also after restarts
+  cvlancli exit gw,gw2   the same, with gw2 as a standby
+  cvlancli exit off      use this machine's own internet connection again
 
 An administrator makes gw an exit node with:
   cvlanctl route add 0.0.0.0/0 --via gw      and ::/0 for IPv6
 
-If gw is unreachable or no longer an exit node, internet traffic is blocked until you run \
-`exit off`. IPv6 is also blocked if gw is an exit node for IPv4 only.
+With a list, this machine uses the first exit node that works. It fails over within 10 seconds, and \
+returns once the preferred one has worked for 30 seconds, or longer after repeated failures. Each \
+move breaks open connections.
+If no selected exit node works, internet traffic is blocked until one recovers or you run \
+`exit off`. IPv6 is also blocked while the exit node in use has only IPv4.
 Local networks stay reachable, unless you run `cvlancli set --exit-lan-access=false`. Replies to clients on other networks go to the exit node, so those clients cannot reach this machine, even by SSH; connect through the CVLAN instead.")]
     Exit {
-        /// Name or address of the exit node; off disables it
+        /// Name or address of the exit node, or a comma-separated list of up to 8, the preferred one
+        /// first; off disables it
         name: Option<String>,
     },
     /// Take the tunnel down, so that all traffic uses the local network

@@ -139,7 +139,8 @@ pub(crate) enum Event {
 impl CvlandClient<'_> {
     /// Builds the settings that accompany every configuration.
     fn config(&self, checkpoint: String) -> Result<Config, StoreError> {
-        let exit = self.shared.store.borrow().exit()?;
+        let exits = self.shared.store.borrow().exits()?;
+        let mut exits = exits.iter().map(|exit| exit.node_id.to_string());
         let relay_config = self.shared.relays.borrow().clone();
         let urls = relay_config.urls.into_iter().take(URLS_MAX).collect::<Vec<_>>();
         let Identity { node_id, ca_pin, .. } = self.identity;
@@ -153,7 +154,8 @@ impl CvlandClient<'_> {
         });
         Ok(Config {
             checkpoint,
-            exit: exit.map(|exit| exit.node_id.to_string()),
+            exit: exits.next(),
+            standby_exits: exits.collect(),
             relays,
             controllers: self.shared.controllers.borrow().clone(),
             control_hosts: controllers::hosts(self.shared)?,

@@ -1,4 +1,4 @@
-//! Selects the exit node through which this machine sends its internet traffic.
+//! Selects the exit nodes through which this machine sends its internet traffic.
 
 use super::status::DaemonLocation;
 use super::{CtrlRequest, Shared};
@@ -9,18 +9,43 @@ use cvlan_link::store::{Exit, StoreError};
 use cvlan_proto::v1;
 use uuid::Uuid;
 
-/// Saves the selected exit node, and notifies the data daemon.
-pub(super) fn select_exit(shared: &Shared, node: Option<Uuid>) -> Result<Reply, StoreError> {
+/// Maximum number of selected exit nodes. Each may get a probe every second.
+const EXITS_MAX: usize = 8;
+
+/// Saves the selected exit nodes, and notifies the data daemon.
+pub(super) fn select_exits(shared: &Shared, nodes: &[Uuid]) -> Result<Reply, StoreError> {
     let mut store = shared.store.borrow_mut();
-    let peers = store.peers()?;
-    let exit = match node.map(|node| find(&peers, node)).transpose() {
-        Ok(exit) => exit,
+    let exits = match find_all(&store.peers()?, nodes) {
+        Ok(exits) => exits,
         Err(rejection) => return Ok(rejection),
     };
-    store.set_exit(exit.as_ref())?;
-    tracing::info!(exit = exit.map_or("none".to_owned(), |exit| exit.name), "exit node selected");
+    store.set_exits(&exits)?;
+    let names = Vec::from_iter(exits.iter().map(|exit| exit.name.as_str())).join(",");
+    tracing::info!(exit = if names.is_empty() { "none" } else { &names }, "exit node selected");
     shared.settings_changed.notify_one();
     Ok(Reply::json_response(&()))
+}
+
+fn find_all(peers: &[v1::Peer], nodes: &[Uuid]) -> Result<Vec<Exit>, Reply> {
+    let invalid = |detail: String| Err(Reply::error("exit_list_invalid", detail));
+    if nodes.len() > EXITS_MAX {
+        return invalid(format!(
+            "the list has {} exit nodes; name at most {EXITS_MAX}",
+            nodes.len()
+        ));
+    }
+    let mut exits = Vec::new();
+    for node in nodes {
+        let exit = find(peers, *node)?;
+        if exits.contains(&exit) {
+            return invalid(format!(
+                "{} is in the list twice; name each exit node once",
+                exit.name
+            ));
+        }
+        exits.push(exit);
+    }
+    Ok(exits)
 }
 
 fn find(peers: &[v1::Peer], node_id: Uuid) -> Result<Exit, Reply> {
@@ -36,9 +61,13 @@ fn find(peers: &[v1::Peer], node_id: Uuid) -> Result<Exit, Reply> {
     Err(Reply::error("node_no_exit", detail))
 }
 
-/// Asks the local control daemon to use an exit node, or none.
-pub async fn request_exit_node(daemon: &DaemonLocation, node: Option<Uuid>) -> anyhow::Result<()> {
-    let done = daemon.request::<()>(CtrlRequest::Exit(node)).await?;
+/// Asks the local control daemon to use these exit nodes, or none.
+pub async fn request_exit_nodes(daemon: &DaemonLocation, nodes: Vec<Uuid>) -> anyhow::Result<()> {
+    let request = match nodes.len() {
+        0 | 1 => CtrlRequest::Exit(nodes.first().copied()),
+        _ => CtrlRequest::Exits(nodes),
+    };
+    let done = daemon.request::<()>(request).await?;
     done.context("cvlan-ctrl is not responding: start it, then try again")
 }
 
@@ -56,9 +85,16 @@ mod tests {
         };
         let peers = [peer(1, "nas", "192.168.1.0/24"), peer(2, "gw", "::/0")];
         assert_eq!(find(&peers, Uuid::from_bytes([2; 16])).unwrap().name, "gw");
-        for n in [1, 3] {
-            let rejection = find(&peers, Uuid::from_bytes([n; 16])).unwrap_err();
-            assert!(format!("{rejection:?}").contains("node_no_exit"), "{rejection:?}");
+        for (list, expected) in [
+            (&[1][..], "node_no_exit"),
+            (&[3], "node_no_exit"),
+            (&[2, 1], "nas is not an exit node"),
+            (&[2, 2], "gw is in the list twice"),
+            (&[2; 9], "name at most 8"),
+        ] {
+            let nodes = Vec::from_iter(list.iter().map(|n| Uuid::from_bytes([*n; 16])));
+            let rejection = find_all(&peers, &nodes).unwrap_err();
+            assert!(format!("{rejection:?}").contains(expected), "{rejection:?}");
         }
     }
 }

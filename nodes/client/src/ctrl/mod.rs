@@ -52,7 +52,7 @@ use tokio::time::{Instant, timeout};
 use upgrade::UpgradeRequest;
 use uuid::Uuid;
 
-pub use exit::request_exit_node;
+pub use exit::request_exit_nodes;
 pub use leave::{is_node_removed, leave};
 pub use names::{HostsFile, remove_names};
 pub(crate) use preferences::ask_cvland;
@@ -72,6 +72,8 @@ pub enum CtrlRequest {
     Leave,
     /// Selects the exit node; `None` uses the local network for internet traffic.
     Exit(Option<Uuid>),
+    /// Selects an exit node and its standbys. A daemon before 0.7 rejects this request.
+    Exits(Vec<Uuid>),
     /// Passes the request to the data daemon, and returns its reply; `None` if it does not respond.
     Host(HostRequest),
     /// Returns the resulting [`CtrlPreferences`].

@@ -84,7 +84,7 @@ async fn is_operator(shared: &Shared, client: &UnixStream) -> bool {
 fn is_permitted(request: &Request) -> bool {
     let Request::Query(json) = request else { return false };
     match serde_json::from_str(json) {
-        Ok(CtrlRequest::Status | CtrlRequest::Exit(_)) => true,
+        Ok(CtrlRequest::Status | CtrlRequest::Exit(_) | CtrlRequest::Exits(_)) => true,
         Ok(CtrlRequest::Host(HostRequest::Up | HostRequest::Down { .. })) => true,
         Ok(CtrlRequest::Host(HostRequest::Set(change))) => {
             change.trusted_interfaces.is_none()

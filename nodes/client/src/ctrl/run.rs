@@ -643,6 +643,11 @@ async fn handle_request(
 ) -> Reply {
     let Request::Query(question) = request else { return Reply::unknown() };
     let not_enrolled = || Reply::error("not_enrolled", "this machine is not enrolled yet");
+    let select_exits = |nodes: &[_]| match &sources {
+        Some(StatusSources { shared, .. }) => exit::select_exits(shared, nodes)
+            .unwrap_or_else(|error| Reply::error(error.code(), error)),
+        None => not_enrolled(),
+    };
     match serde_json::from_str(&question) {
         Ok(CtrlRequest::Status) => match collect_status(status, sources).await {
             Ok(mut status) => {
@@ -662,11 +667,8 @@ async fn handle_request(
             }
             Reply::json_response(&sources.is_some())
         }
-        Ok(CtrlRequest::Exit(node)) => match sources {
-            Some(StatusSources { shared, .. }) => exit::select_exit(shared, node)
-                .unwrap_or_else(|error| Reply::error(error.code(), error)),
-            None => not_enrolled(),
-        },
+        Ok(CtrlRequest::Exit(node)) => select_exits(node.as_slice()),
+        Ok(CtrlRequest::Exits(nodes)) => select_exits(&nodes),
         Ok(CtrlRequest::Set(change)) => match sources {
             Some(StatusSources { shared, .. }) => preferences::change(shared, change)
                 .await

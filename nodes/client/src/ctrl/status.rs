@@ -7,8 +7,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use cvlan_base::fault::{ROUTE_REFUSED, Severity, severity_of};
 use cvlan_link::local::{
-    self, Client, ConnectionCounts, DIRECT, DropCounter, Dropped, ISOLATED, LocalError, PeerState,
-    RELAYED, RuleCount, UserDown, Warning,
+    self, Client, ConnectionCounts, DIRECT, DropCounter, Dropped, ExitState, ISOLATED, LocalError,
+    PeerState, RELAYED, RuleCount, UserDown, Warning,
 };
 use cvlan_link::networks::{default_routes, rejected, routed_subnets};
 use cvlan_link::store::{Store, StoreError};
@@ -134,9 +134,12 @@ pub struct Status {
     /// traffic.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub proxy: String,
-    /// The selected exit node; `None` if internet traffic uses the local network.
+    /// The exit node in use; `None` if internet traffic uses the local network.
     #[serde(default)]
     pub exit: Option<String>,
+    /// All selected exit nodes, the preferred one first. Absent without standbys.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub exit_list: Vec<ListedExit>,
     /// The exit node has been disconnected from all controllers for a few seconds, so it is
     /// probably offline.
     #[serde(default)]
@@ -183,6 +186,28 @@ pub struct Status {
     /// The nodes that may use the first routes of `networks`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub forwards: Vec<local::ForwardedRoute>,
+}
+
+/// One of several selected exit nodes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ListedExit {
+    pub node_id: String,
+    pub name: String,
+    pub state: ExitState,
+}
+
+impl ListedExit {
+    /// Why the machine cannot use it; `None` if no probe has shown a problem.
+    pub fn problem(&self) -> Option<&'static str> {
+        match self.state {
+            ExitState::Unchecked | ExitState::Working => None,
+            ExitState::Silent => Some("is not responding"),
+            ExitState::Faulty => Some("reports that it cannot reach the internet"),
+            ExitState::Unavailable => Some(
+                "is disabled, deleted or hidden, or lacks 0.0.0.0/0 in its routes or in the lock file",
+            ),
+        }
+    }
 }
 
 /// The status of a peer.
@@ -252,12 +277,12 @@ pub fn from_store(store: &Store) -> Result<Status, StoreError> {
     let (position, daemon) = (store.position()?, store.daemon()?);
     let is_in_network = position.own.is_some();
     let own = position.own.unwrap_or_default();
-    let (peers, exit) = (store.peers()?, store.exit()?);
-    let exit = exit.map(|exit| {
-        let id = exit.node_id.to_string();
-        let now = peers.iter().find(|peer| peer.node_id == id).map(|peer| peer.name.clone());
-        now.unwrap_or(exit.name)
-    });
+    let peers = store.peers()?;
+    let exits = Vec::from_iter(store.exits()?.into_iter().map(|exit| {
+        let node_id = exit.node_id.to_string();
+        let now = peers.iter().find(|peer| peer.node_id == node_id).map(|peer| peer.name.clone());
+        ListedExit { node_id, name: now.unwrap_or(exit.name), state: ExitState::Unchecked }
+    }));
     let translated = own.translations.iter().flat_map(|it| &it.routes).filter(|it| it.active);
     let published = Vec::from_iter(translated.map(|route| route.prefix.clone()));
     let routed = peers
@@ -308,7 +333,8 @@ pub fn from_store(store: &Store) -> Result<Status, StoreError> {
         deltas: position.deltas.saturating_sub(daemon.deltas_from),
         full_maps_total: position.full_maps,
         deltas_total: position.deltas,
-        exit,
+        exit: exits.first().map(|exit| exit.name.clone()),
+        exit_list: if exits.len() > 1 { exits } else { Vec::new() },
         error: refusal.unwrap_or_default(),
         peers: peers.collect(),
         ..Status::default()
@@ -397,10 +423,45 @@ impl Status {
         self.exit.as_ref() == Some(&peer.name)
     }
 
+    /// The names of the selected exit nodes, the preferred one first.
+    pub fn selected_exits(&self) -> impl Iterator<Item = &str> {
+        let single = self.exit.as_deref().filter(|_| self.exit_list.is_empty());
+        single.into_iter().chain(self.exit_list.iter().map(|it| it.name.as_str()))
+    }
+
+    /// The exit node in use, and the list from which the machine has chosen it.
+    pub fn exit_summary(&self) -> Option<String> {
+        let exit = self.exit.as_ref()?;
+        let list = Vec::from_iter(self.selected_exits()).join(", ");
+        Some(if self.exit_list.is_empty() { list } else { format!("{exit} (in order: {list})") })
+    }
+
+    fn add_exit_states(&mut self, states: &[local::ExitStatus]) {
+        for exit in &mut self.exit_list {
+            let Some(found) = states.iter().find(|it| it.node_id == exit.node_id) else { continue };
+            exit.state = found.state();
+            if found.is_used {
+                self.exit = Some(exit.name.clone());
+            }
+        }
+        if states.is_empty() && !self.exit_list.is_empty() && self.is_ready() {
+            let detail = "cvland does not use the standby exit nodes; if it is still running an \
+                 older version, restart it";
+            let code = "exit_standbys_unused".to_owned();
+            self.warnings.push(Warning { code, detail: detail.to_owned(), ..Warning::default() });
+        }
+    }
+
     /// Adds a warning if the exit node does not work. Call it last, because it depends on the peer
     /// paths.
     pub fn check_exit_node(&mut self) {
         self.warnings.extend(exit_warning(self));
+        let others = self.exit_list.iter().filter(|it| self.exit.as_ref() != Some(&it.name));
+        let warnings = others.filter(|_| self.down.is_none()).filter_map(|exit| {
+            let detail = format!("exit node {} is skipped: it {}", exit.name, exit.problem()?);
+            Some(Warning { code: "exit_skipped".to_owned(), detail, ..Warning::default() })
+        });
+        self.warnings.extend(warnings);
     }
 
     /// Returns the peers whose presence only a controller knows: unresponsive or idle ones. Exit
@@ -464,6 +525,7 @@ impl Status {
                 .retain(|it| it.parse().is_ok_and(|it| !accepted.parts(it).is_empty()));
         }
         self.blocks_lan = plane.blocks_lan;
+        self.add_exit_states(&plane.exits);
         self.ssh_report = plane.ssh;
         self.public_key = BASE64.encode(plane.public_key);
         if let Some(lock) = &plane.lock {
@@ -730,7 +792,7 @@ impl fmt::Display for Status {
         if let Some(blocked) = self.blocked_summary() {
             writeln!(f, "blocked      {blocked}")?;
         }
-        if let Some(exit) = self.exit.as_ref().filter(|_| self.down.is_none()) {
+        if let Some(exit) = self.exit_summary().filter(|_| self.down.is_none()) {
             let blocked = if self.name.is_empty() { ", and so blocked" } else { "" };
             writeln!(f, "internet     through {exit}{blocked}")?;
         }
@@ -803,6 +865,8 @@ fn exit_warning(status: &Status) -> Option<Warning> {
     let blocked =
         |why: &str| format!("internet traffic is blocked: exit node {exit} {why}; {EXIT_REMEDY}");
     let peer = status.peers.iter().find(|peer| peer.name == exit);
+    let listed = status.exit_list.iter().find(|it| it.name == exit);
+    let problem = listed.and_then(|it| Some((it.state, it.problem()?)));
     let (code, detail) = match (status.data_plane.as_deref(), peer) {
         (None | Some(""), _) => {
             let what = if status.data_plane.is_none() { "is not running" } else { "has no tunnel" };
@@ -821,6 +885,11 @@ fn exit_warning(status: &Status) -> Option<Warning> {
         (_, Some(peer)) if !peer.fault.is_empty() && !peer.has_only_ipv6_fault() => {
             ("exit_faulty", blocked(&format!("reports: {}", peer.fault)))
         }
+        (_, Some(_)) if let Some((state, problem)) = problem => match state {
+            ExitState::Unavailable => ("exit_gone", blocked(problem)),
+            ExitState::Faulty => ("exit_faulty", blocked(problem)),
+            _ => ("exit_unreached", blocked(problem)),
+        },
         (_, Some(peer)) if [AWAY, UNREACHED].contains(&&*peer.path) => {
             ("exit_unreached", blocked("is not responding"))
         }

@@ -52,6 +52,9 @@ pub(crate) struct Routes {
     /// The exit node that this machine uses.
     #[serde(default)]
     pub exit: Option<Exit>,
+    /// All selected exit nodes, the preferred one first. It includes `exit`, and is empty without standbys.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub exit_list: Vec<Exit>,
     /// Prefixes without a visible router.
     #[serde(default)]
     pub rejected: Vec<IpNet>,
@@ -125,7 +128,7 @@ pub(crate) struct TranslatedSubnet {
     pub local: Forwarded,
 }
 
-/// The selected exit node. Internet traffic goes through it or is blocked.
+/// A selected exit node. Internet traffic goes through it or is blocked.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Exit {
     pub router: Uuid,

@@ -57,7 +57,7 @@ impl<T: Tunnel> Daemon<T> {
         self.share_consent();
         let Some(config) = &self.config else { return };
         let routes = match self.was_configured && !config.checkpoint.is_empty() {
-            true => self.routes_of_map(self.routes.exit.as_ref().map(|it| it.router)),
+            true => self.routes_of_map(&self.routes.selected_exits()),
             false => self.routes.clone(),
         };
         if let Err(error) = self.set_routes(routes, now).await {
@@ -67,7 +67,8 @@ impl<T: Tunnel> Daemon<T> {
     }
 
     /// A refused route counts as absent, so it does not displace the routes of other routers either.
-    pub(super) fn routes_of_map(&self, exit: Option<Uuid>) -> Routes {
+    pub(super) fn routes_of_map(&self, exits: &[Uuid]) -> Routes {
+        let exit = self.routes.exit_for(exits);
         let mut routes = self.limit_forwarding(networks::routes(&self.map.read(), exit));
         let SavedConsent { unlisted, unoffered, .. } = &routes.consent;
         let refused = Vec::from_iter(unlisted.keys().chain(unoffered.keys()).copied());
@@ -76,6 +77,10 @@ impl<T: Tunnel> Daemon<T> {
                 consent: routes.consent,
                 ..networks::routes_without(&self.map.read(), exit, &refused)
             };
+        }
+        if exits.len() > 1 {
+            let map = self.map.read();
+            routes.exit_list = exits.iter().map(|it| networks::exit_of(&map, *it)).collect();
         }
         networks::keep_exit_dns(&mut routes, &self.routes);
         self.limit_routes(routes)

@@ -12,6 +12,7 @@ mod consent_status;
 mod devices;
 mod dns;
 mod exit_dns;
+mod exit_failover;
 mod fail_closed;
 mod files;
 mod forward;
@@ -152,6 +153,7 @@ pub struct Daemon<T> {
     /// The DNS names of the controllers and of the control daemon's proxy.
     control_names: Vec<String>,
     exit_dns: Option<ExitDnsState>,
+    failover: exit_failover::Failover,
     host_guard: HostGuardHandle,
     coexistence: tailscale::CoexistenceHandle,
     ssh: ssh::SshHandle,
@@ -276,6 +278,7 @@ impl<T: Tunnel> Daemon<T> {
             controllers,
             control_names,
             exit_dns: None,
+            failover: exit_failover::Failover::default(),
             host_guard: HostGuardHandle::default(),
             coexistence: tailscale::CoexistenceHandle::default(),
             ssh: ssh::SshHandle::default(),
@@ -378,6 +381,7 @@ impl<T: Tunnel> Daemon<T> {
             peers,
             removed,
             exit,
+            standby_exits,
             relays,
             controllers,
             names,
@@ -398,7 +402,7 @@ impl<T: Tunnel> Daemon<T> {
         if let Some(relays) = relays {
             self.set_relays(&relays);
         }
-        let exit = exit.and_then(|exit| exit.parse().ok());
+        let exits = Vec::from_iter(exit.iter().chain(&standby_exits).flat_map(|id| id.parse()));
         let removed_ids: Vec<Uuid> = removed.iter().filter_map(|id| id.parse().ok()).collect();
         let names = names.unwrap_or_default();
         let may_change_rows = base.is_none() || names != Default::default();
@@ -418,7 +422,7 @@ impl<T: Tunnel> Daemon<T> {
         if self.lock().is_some() {
             self.share_consent();
         }
-        let routes = self.routes_of_map(exit);
+        let routes = self.routes_of_map(&exits);
         self.update_stack(&diff, &routes);
         let addresses = self.map.read().own_addresses();
         if base.is_none() {
@@ -589,6 +593,7 @@ impl<T: Tunnel> Daemon<T> {
             }
         }
         self.end_block_once_up();
+        let until_round = self.update_failover(now).await;
         self.update_dns();
         let until_rule_expiry = self.update_filter();
         let until_tick = self.tunnel.tick(now).await;
@@ -596,7 +601,7 @@ impl<T: Tunnel> Daemon<T> {
         self.update_host_guard();
         self.update_coexistence();
         self.save_host_state();
-        until_tick.min(until_rule_expiry).min(until_up).min(until_location)
+        until_tick.min(until_rule_expiry).min(until_up).min(until_location).min(until_round)
     }
 
     /// Handles a resume from suspend.

@@ -40,16 +40,9 @@ fn routes_of(map: &NetworkMap, own: &v1::Self_, chosen: Option<Uuid>) -> Routes 
         }
     }
     let behind = routers.into_iter().map(|(network, router)| RemoteSubnet { network, router });
-    // The selection persists if the machine stops being an exit node, so that traffic is never
-    // rerouted without the user's decision.
-    let exit = |router| {
-        let peer = map.peer(&router);
-        let internet = peer.map(|peer| peer.default_routes.clone()).unwrap_or_default();
-        Exit { router, internet, answers_dns: peer.is_some_and(|peer| peer.answers_dns) }
-    };
     let mut routes = Routes {
         behind: behind.collect(),
-        exit: chosen.map(exit),
+        exit: chosen.map(|router| exit_of(map, router)),
         rejected: rejected(own, &routed),
         standby: parse(own.networks_standby.as_ref()),
         excluded: excluded(own, &forwarded, routed),
@@ -58,6 +51,14 @@ fn routes_of(map: &NetworkMap, own: &v1::Self_, chosen: Option<Uuid>) -> Routes 
     };
     add_translations(&mut routes, own);
     routes
+}
+
+/// The selection persists if the machine stops being an exit node, so that traffic is never rerouted without the user's
+/// decision.
+pub(super) fn exit_of(map: &NetworkMap, router: Uuid) -> Exit {
+    let peer = map.peer(&router);
+    let internet = peer.map(|peer| peer.default_routes.clone()).unwrap_or_default();
+    Exit { router, internet, answers_dns: peer.is_some_and(|peer| peer.answers_dns) }
 }
 
 /// Keeps DNS with a selected machine that is deleted, hidden or not an exit node any more. Lookups then fail as its traffic does.

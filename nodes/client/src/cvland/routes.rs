@@ -101,6 +101,7 @@ impl<T: Tunnel> Daemon<T> {
             tunnels: self.host_network.tunnels.iter().map(IpNet::trunc).collect(),
             members: self.peers_in_subnets(config),
             dns_flows: self.container_dns_flows(),
+            routers: self.host_network.gateways.clone(),
         });
         let desired = desired.unwrap_or_default();
         self.forwarding.send_if_modified(|current| {

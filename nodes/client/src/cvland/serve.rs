@@ -95,6 +95,7 @@ pub async fn serve<T: Tunnel>(
                 refresh_host_network(&mut daemon, ifname);
                 due = Instant::now();
             }
+            () = daemon.wait_for_exit_traffic() => due = Instant::now(),
             _ = lock_polls.tick() => {
                 if daemon.poll_lock(std::time::Instant::now()).await {
                     due = Instant::now();

@@ -75,6 +75,7 @@ impl<T: Tunnel> Daemon<T> {
                 self.preferences.values.accepted_prefixes.iter().map(IpNet::to_string),
             ),
             blocks_lan: self.blocks_lan(),
+            exits: self.exit_statuses(),
             protects_ssh_identity: true,
             ssh: Some(self.ssh_report()),
             lock_report: Some(self.lock_report()),

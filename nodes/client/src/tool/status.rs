@@ -124,7 +124,7 @@ fn text(status: &Status, verbose: bool) -> String {
     if status.data_plane.is_none() {
         line("remedy", &format!("check the log of cvland; {UNBLOCK_REMEDY}"));
     }
-    if let Some(exit) = &status.exit {
+    if let Some(exit) = status.exit_summary() {
         line("internet", &format!("through {exit}"));
     }
     if status.blocks_lan {

@@ -220,6 +220,9 @@ pub struct Config {
     /// The machine ran version 0.5 or later before its last upgrade. Absent from a control daemon before 0.6.
     #[prost(bool, optional, tag = "14")]
     pub has_run_0_5: Option<bool>,
+    /// Ids of the standbys of `exit`, the preferred one first. Daemons before 0.7 neither send nor read them.
+    #[prost(string, repeated, tag = "16")]
+    pub standby_exits: Vec<String>,
 }
 
 /// Controllers that relay packets.
@@ -322,8 +325,35 @@ pub struct Status {
     #[prost(message, repeated, tag = "40")]
     pub udp_relays: Vec<UdpRelayState>,
     /// If it is not empty, the machine accepts only the routes to these prefixes.
-    #[prost(string, repeated, tag = "50")]
+    #[prost(string, repeated, tag = "41")]
     pub accepted_routes: Vec<String>,
+    /// The selected exit nodes, the preferred one first. Empty without standbys, and from a daemon before 0.7.
+    #[prost(message, repeated, tag = "42")]
+    pub exits: Vec<ExitStatus>,
+}
+
+/// One of several selected exit nodes.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct ExitStatus {
+    #[prost(string, tag = "1")]
+    pub node_id: String,
+    #[prost(bool, tag = "2")]
+    pub is_used: bool,
+    #[prost(enumeration = "ExitState", tag = "3")]
+    pub state: i32,
+}
+
+/// The result of the last probes of an exit node. Tools print it as JSON.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ExitState {
+    Unchecked = 0,
+    Working = 1,
+    Silent = 2,
+    /// It reports that it cannot forward.
+    Faulty = 3,
+    /// The network map or the lock does not let this machine use it.
+    Unavailable = 4,
 }
 
 /// What the data daemon knows about a UDP relay. Tools print it as JSON.

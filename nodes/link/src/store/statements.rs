@@ -16,6 +16,7 @@ fn statements(source: &str) -> Vec<String> {
 fn every_statement_prepares() {
     let directory = tempfile::tempdir().unwrap();
     let store = Store::open_vrouter(directory.path()).unwrap();
+    store.sql.execute_batch(super::exit::ADD_STANDBYS).unwrap();
     let sources = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
     let modules = fs::read_dir(sources.join("store")).unwrap().map(|file| file.unwrap().path());
     let modules = modules.filter(|path| path.is_file() && !path.ends_with("statements.rs"));

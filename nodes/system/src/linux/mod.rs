@@ -68,7 +68,9 @@ pub use tailscale::{InputChain, read_tailnet};
 pub use tcp_sockets::{is_local_client, tcp_connections, tcp_listeners};
 pub use tun::{Tun, tun_owner};
 pub use tun_keeper::remove_kept_device;
-pub use upstream::{NameServerWatch, first_name_server, has_default_route, name_servers};
+pub use upstream::{
+    NameServerWatch, first_name_server, has_default_route, is_uplink_down, name_servers,
+};
 pub use watch::Watch;
 
 /// Registers a file descriptor for read readiness.

@@ -1,7 +1,7 @@
 //! Reads the routers and name servers that this machine depends on. The sources are system text
 //! files, which differ between network namespaces.
 
-use super::FileWatch;
+use super::{FileWatch, has_carrier};
 use std::fs::File;
 use std::io::{BufRead, BufReader, Read};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -52,6 +52,13 @@ pub fn has_default_route(ipv6: bool, ifname: &str) -> bool {
         false => default_ipv4(line).is_some_and(|interface| interface != ifname),
     };
     lines(if ipv6 { ROUTES_IPV6 } else { ROUTES_IPV4 }).any(|line| default(&line))
+}
+
+/// Returns true if the main table has IPv4 default routes outside `ifname`, and none of their interfaces has a carrier.
+pub fn is_uplink_down(ifname: &str) -> bool {
+    let uplinks = lines(ROUTES_IPV4).filter_map(|line| default_ipv4(&line).map(str::to_owned));
+    let mut uplinks = uplinks.filter(|interface| interface != ifname).peekable();
+    uplinks.peek().is_some() && !uplinks.any(|interface| has_carrier(&interface))
 }
 
 /// The interface of a default route or of a /1 half of one.

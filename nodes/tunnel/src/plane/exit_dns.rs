@@ -26,6 +26,9 @@ pub trait ExitDns: Send + Sync + 'static {
 
     /// Receives a packet from any peer. The implementation must check that `peer` is its exit node.
     fn receive_response(&self, peer: &PublicKey, packet: &[u8]);
+
+    /// Called for each unicast packet that the host sends to its exit node.
+    fn record_traffic(&self);
 }
 
 /// Sends the IP packets to and from [`EXIT_RESOLVER`]. The default port is that of a tunnel that is down.

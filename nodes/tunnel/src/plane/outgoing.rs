@@ -135,6 +135,10 @@ impl Plane {
             filter.allows_outbound_series(packet, volume, &peer.key, self.now_ms())
         };
         let is_allowed = table.filter.as_ref().is_none_or(allows);
+        // An idle host sends router solicitations too.
+        if peer.is_exit_node.load(Relaxed) && !to.is_multicast() {
+            table.exit_dns.iter().for_each(|handler| handler.record_traffic());
+        }
         drop(table);
         match is_allowed {
             true => self.seal_for(&peer, frame, batch),

@@ -41,6 +41,8 @@ pub(crate) struct PeerState {
     pub gso: GsoSupport,
     /// The path is an MTU black hole.
     pub is_black_hole: AtomicBool,
+    /// Its AllowedIPs include a default route.
+    pub is_exit_node: AtomicBool,
 }
 
 /// A frame that waits for a session.
@@ -231,6 +233,7 @@ impl PeerTable {
                 nets.insert(ip, peer.clone());
             }
         }
+        peer.is_exit_node.store(allowed.iter().any(|net| net.prefix_len() == 0), Relaxed);
         self.allowed.insert(peer.id, allowed);
         self.ids.insert(key, peer.id);
         self.peers.insert(peer.id, peer.clone());

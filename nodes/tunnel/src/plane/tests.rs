@@ -266,7 +266,7 @@ fn every_dropped_datagram_is_counted_under_its_reason() {
     assert_eq!(Vec::from_iter(expected), DropReason::ALL);
 }
 
-/// Records the last byte of the source address of each query, and of the peer's key of each response.
+/// Records the last byte of the source address of each query, and of the peer's key of each response. Traffic is a 0.
 #[derive(Default)]
 struct ExitDnsLog(Mutex<Vec<u8>>);
 
@@ -280,6 +280,30 @@ impl ExitDns for ExitDnsLog {
 
     fn receive_response(&self, peer: &PublicKey, _: &[u8]) {
         self.0.lock().push(peer[31]);
+    }
+
+    fn record_traffic(&self) {
+        self.0.lock().push(0);
+    }
+}
+
+#[test]
+fn only_the_hosts_unicast_packets_to_the_exit_node_count_as_traffic() {
+    let (running, log) = (start_plane("cvx"), Arc::<ExitDnsLog>::default());
+    let plane = &running.plane;
+    plane.exit_dns_set(log.clone());
+    let peer_of = |(n, net): (u8, &str)| (key(n), vec![net.parse().unwrap()]);
+    plane.patch(&[], [(1, "0.0.0.0/0"), (3, "10.0.0.3/32")].map(peer_of).into_iter());
+    let exit = plane.peer(&key(1));
+    // A probe names its peer.
+    for (to, peer, counts) in [
+        ([203, 0, 113, 9], None, true),
+        ([10, 0, 0, 3], None, false),
+        ([224, 0, 0, 2], None, false),
+        ([192, 0, 0, 8], exit.as_ref(), false),
+    ] {
+        plane.inject(&[&packet(2, 0, 20)[..16], &to].concat(), peer);
+        assert_eq!(log.0.lock().pop().is_some(), counts, "{to:?}");
     }
 }
 

@@ -19,10 +19,10 @@ use cvlan_link::controller::ControllerUrl;
 use cvlan_link::local::Warning;
 use cvlan_link::networks::is_internet;
 use cvlan_link::proxy::process_proxy;
-use cvlan_system::interfaces::{name_servers, search_domains};
+use cvlan_system::interfaces::{is_uplink_down, name_servers, search_domains};
 use cvlan_system::routing::MARK;
 use cvlan_tunnel::{EXIT_RESOLVER, Tunnel};
-use endpoint::Endpoint;
+use endpoint::{Endpoint, IPV4_INTERNET};
 use guard::{Guard, Guarded};
 use ipnet::IpNet;
 use std::net::{IpAddr, SocketAddr};
@@ -86,6 +86,13 @@ impl<T: Tunnel> Daemon<T> {
         guarded.send_if_modified(|known| std::mem::replace(known, desired.clone()) != desired);
 
         endpoint.serve_with(self.exit_node_resolvers());
+        let forwards = self.routes.forwarded.iter().any(|own| own.network == IPV4_INTERNET)
+            && !is_uplink_down(&self.ifname);
+        endpoint.set_faults(forwards.then(|| self.forwarding_warnings.clone()));
+    }
+
+    pub(super) fn exit_endpoint(&self) -> Option<Arc<Endpoint>> {
+        self.exit_dns.as_ref().map(|it| it.endpoint.clone())
     }
 
     /// Lets queries reach the local network again. A restart does not call this.

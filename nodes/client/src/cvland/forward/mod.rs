@@ -46,6 +46,9 @@ use tokio::time::sleep;
 pub(super) use counter_request::CounterRequests;
 pub use refusal::ForwardingRefusal;
 
+/// Code of the warning about a subnet that does not reply.
+pub(super) const NETWORK_SILENT: &str = "network_silent";
+
 /// Interval between rule checks. They find the changes that [`TableWatch`] does not report.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// Interval between counter checks, which cost nothing while there is no traffic.
@@ -72,6 +75,8 @@ pub(super) struct Forwarding {
     pub members: BTreeSet<IpAddr>,
     /// Pairs of a container network and a captured name server. Such queries enter the device, but not the CVLAN.
     pub dns_flows: Vec<(IpNet, IpAddr)>,
+    /// The host's next hops. Their change starts a check, which finds a lost default route at once.
+    pub routers: Vec<IpAddr>,
 }
 
 impl Forwarding {
@@ -530,7 +535,7 @@ fn silent_network_warnings<'a>(silent: impl Iterator<Item = &'a Forwarded>) -> V
     let warnings = by_advice.into_iter().map(|(advice, networks)| {
         let names = format_networks(networks.iter().copied());
         let detail = format!("packets sent to {names} get no reply; {advice}");
-        unreachable_warning("network_silent", detail, networks)
+        unreachable_warning(NETWORK_SILENT, detail, networks)
     });
     warnings.collect()
 }

@@ -298,6 +298,7 @@ mod tests {
             tunnels: vec!["198.18.5.0/24".parse().unwrap(), "10.21.0.0/24".parse().unwrap()],
             members: ["192.168.1.9", "192.168.2.9"].map(|text| text.parse().unwrap()).into(),
             dns_flows: Vec::new(),
+            routers: Vec::new(),
         }
     }
 

@@ -185,7 +185,7 @@ fn first_text(status: &Status, map: &NetworkMap, peers: &[String]) -> Result<Str
         let peer = map.peers().find(|it| it.name.eq_ignore_ascii_case(name));
         let peer = peer.with_context(|| format!("{name:?} is not a peer; see `cvlancli peers`"))?;
         let mut line = PeerLine::of_peer(map, peer)?;
-        if status.exit.as_ref() == Some(&peer.name) {
+        if status.selected_exits().any(|it| it == peer.name) {
             line.prefixes.extend(&peer.default_routes);
         }
         text += &format!("{line}\n");

@@ -22,7 +22,7 @@ pub(super) fn warn(
     let is_lost =
         |it: &&MapPeer| before.is_none_or(|old| old.admits(map, it)) && !after.admits(map, it);
     let lost = BTreeSet::from_iter(map.peers().filter(is_lost).map(|it| it.name.as_str()));
-    if status.exit.as_deref().is_some_and(|it| lost.contains(it)) {
+    if status.exit.is_some() && status.selected_exits().all(|it| lost.contains(it)) {
         eprintln!(
             "warning: this blocks the internet, because the lock file would not admit your exit \
              node. To use the local connection, run `cvlancli exit off`."
