@@ -44,7 +44,7 @@ use std::fs::File;
 use std::io::Write;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Stdio};
+use std::process::{Child, Command, Stdio};
 use tempfile::TempDir;
 use uuid::Uuid;
 
@@ -202,10 +202,14 @@ impl<'a> Controller<'a> {
         self.try_ctl(args).unwrap_or_else(|error| panic!("cvlanctl {args}: {error}"))
     }
 
-    fn try_ctl(&self, args: &str) -> Result<String, String> {
+    fn command(&self, args: &str) -> Command {
         let mut command = self.net.command(program("cvlanctl").to_str().unwrap());
         command.env("CVLAN_CONTEXT_DIR", self.dir).args(args.split_whitespace());
-        let output = command.output().unwrap();
+        command
+    }
+
+    fn try_ctl(&self, args: &str) -> Result<String, String> {
+        let output = self.command(args).output().unwrap();
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
         if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
     }

@@ -8,8 +8,8 @@ use std::io;
 use std::net::IpAddr;
 
 pub use crate::platform::{
-    DeviceRouting, MARK, block_routes, has_tunnel_routes, interface_to, purge_rules, release_rules,
-    source_to,
+    DeviceRouting, MARK, allow_blocked_replies, block_routes, has_tunnel_routes, interface_to,
+    purge_rules, release_rules, source_to,
 };
 
 /// Returns true for a route that leads to pods or virtual machines. A shorter prefix leads off the machine's network.

@@ -17,7 +17,7 @@ use crate::preferences::{KnownNetwork, NetworkId};
 use crate::{removal_mark, state_file};
 use anyhow::{Context, Result};
 use cvlan_system::dns_capture::CaptureRouting;
-use cvlan_system::routing::{RouteTarget, block_routes, purge_rules};
+use cvlan_system::routing::{RouteTarget, allow_blocked_replies, block_routes, purge_rules};
 use cvlan_system::tun_device::remove_kept_device;
 use cvlan_tunnel::Tunnel;
 use cvlan_tunnel_state::files::replace;
@@ -37,6 +37,9 @@ struct BlockPlan {
     ifname: String,
     port: u16,
     routes: BTreeMap<IpNet, RouteTarget>,
+    /// The subnets whose hosts still get TCP replies outside the tunnel.
+    #[serde(default)]
+    clients: Vec<IpNet>,
     names: NameGuard,
     /// Version 0.3 keeps its proofs of location here: the machine's addresses, and its gateways' MAC addresses.
     on_site: BTreeSet<IpNet>,
@@ -58,7 +61,8 @@ impl BlockPlan {
         self.names
             .install(&self.ifname, self.port, Phase::Down)
             .await
-            .context("cannot block private names")
+            .context("cannot block private names")?;
+        allow_blocked_replies(&self.clients).context("cannot allow replies to the routed subnets")
     }
 }
 
@@ -183,6 +187,7 @@ impl<T: Tunnel> Daemon<T> {
             ifname: self.ifname.clone(),
             port: self.listen_port,
             routes: self.blocked_routes(),
+            clients: self.blocked_clients(),
             names: self.name_guard(),
             on_site: on_site.copied().collect(),
             gateways: self.known_gateways(),
@@ -209,6 +214,12 @@ impl<T: Tunnel> Daemon<T> {
             }
             None => self.tunnel.blocked_routes(),
         }
+    }
+
+    /// A subnet router has none, because the connections of its LAN address may belong in the tunnel.
+    fn blocked_clients(&self) -> Vec<IpNet> {
+        let is_router = self.routes.local_subnets().any(|it| it.network.prefix_len() > 0);
+        if is_router { Vec::new() } else { self.reply_clients() }
     }
 
     /// Call this if the tunnel fails to come up. After `cvlancli down`, no earlier block is in force.

@@ -203,3 +203,26 @@ fn text(Preferences { host, ctrl }: &Preferences) -> String {
     }
     table(&Vec::from_iter(rows.into_iter().map(|(name, value)| vec![name.to_owned(), value])))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn accept_routes_takes_a_boolean_or_prefixes() {
+        for (text, expected) in [
+            ("on", "Ok(All)"),
+            ("FALSE", "Ok(Only([]))"),
+            ("0", "Ok(Only([]))"),
+            ("fd05::/48, 10.1.0.0/16,10.1.0.0/16", "Ok(Only([10.1.0.0/16, fd05::/48]))"),
+            ("", "give true, false, or prefixes"),
+            ("true,10.1.0.0/16", "is not a network"),
+            ("10.1.0.9", "use 10.1.0.9/32"),
+            ("10.1.0.9/16", "10.1.0.0/16"),
+        ] {
+            let parsed = format!("{:?}", parse_accepted(text));
+            assert!(parsed.contains(expected), "{text}: {parsed}");
+            assert_eq!(parsed.starts_with("Ok"), expected.starts_with("Ok"), "{text}");
+        }
+    }
+}

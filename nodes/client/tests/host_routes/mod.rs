@@ -24,6 +24,8 @@ fn join_office(machine: &Machine) -> Lan<'_> {
         &machine.netns,
         "ip route add default via 10.5.1.1; ip route add default via fd05:0:0:1::1",
     );
+    // A router asks from its own address, not from that of the packet.
+    output(&lan.there, "sysctl -w net.ipv4.conf.all.arp_announce=2");
     lan
 }
 

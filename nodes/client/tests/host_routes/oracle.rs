@@ -42,7 +42,7 @@ fn random_address(rng: &mut Rng) -> IpAddr {
 fn random_network(rng: &mut Rng) -> IpNet {
     let address = random_address(rng);
     let lengths =
-        if address.is_ipv4() { [8, 15, 16, 23, 24, 32] } else { [16, 47, 48, 63, 64, 128] };
+        if address.is_ipv4() { [12, 15, 16, 23, 24, 32] } else { [16, 47, 48, 63, 64, 128] };
     IpNet::new(address, *rng.pick(lengths.iter()).unwrap()).unwrap()
 }
 
@@ -53,9 +53,8 @@ impl Case {
             let (network, device) = (random_network(rng), if rng.one_in(2) { LAN } else { VPN });
             let is_single = network.prefix_len() == network.max_prefix_len();
             let is_taken = case.addresses.iter().any(|(own, _)| own.addr() == network.addr());
-            // Another VPN keeps its own network against every subnet, and a /8 would contain the CVLAN's range.
-            let has_address =
-                n < 4 && !is_taken && network.prefix_len() > 8 && (device == LAN || is_single);
+            // Another VPN keeps its own network against every subnet.
+            let has_address = n < 4 && !is_taken && (device == LAN || is_single);
             if has_address && is_single {
                 case.addresses.push((network, VPN));
             } else if !case.routes.contains_key(&network.trunc()) && !is_single {

@@ -5,7 +5,7 @@ use crate::host_guard::{has_nft, output};
 use crate::namespaces::{Netns, ip, wait_for};
 use crate::{Lan, connected, device, routed, web_page};
 use cvlan_testkit::TEST_TIMEOUT;
-use std::io::{Read, Write};
+use std::io::{ErrorKind, Read, Write};
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::time::Duration;
 use tokio::net::TcpSocket;
@@ -99,7 +99,7 @@ fn assert_echoes(mut session: &TcpStream) {
 
 #[test]
 fn only_replies_leave_outside_the_tunnel() {
-    let Some((a, b, daemon_a, daemon_b)) = connected().filter(|_| has_nft()) else { return };
+    let Some((a, b, mut daemon_a, daemon_b)) = connected().filter(|_| has_nft()) else { return };
     let lan = join_office(&a);
     output(&a.netns, "sysctl -w net.ipv4.conf.all.rp_filter=1");
     serve_echo(&a.netns);
@@ -127,7 +127,8 @@ fn only_replies_leave_outside_the_tunnel() {
 
     // The guard's rules are off, and a restart intervenes.
     change_settings(&daemon_a, r#"{"trusted_interfaces": ["*"]}"#);
-    daemon_a.kill();
+    daemon_a.signal("-USR1");
+    daemon_a.child.wait().unwrap();
     let daemon_a = a.start();
     Ends::of_desk().iter().for_each(|ends| ends.wait_for_replies(&lan.there));
     opened.iter().for_each(assert_echoes);
@@ -137,6 +138,28 @@ fn only_replies_leave_outside_the_tunnel() {
         output(&a.netns, "nft list ruleset; sysctl -n net.ipv4.conf.lan.src_valid_mark"),
         "0\n"
     );
+}
+
+/// systemd runs `service block` after a crash. An administrator must still get in from the desk.
+#[test]
+fn tcp_replies_leave_while_the_daemon_cannot_start() {
+    let Some((a, b, daemon_a, daemon_b)) = connected().filter(|_| has_nft()) else { return };
+    let lan = join_office(&a);
+    serve_echo(&a.netns);
+    let peer = b.peer(daemon_b.public_key(), &["192.0.2.2:51820"]);
+    daemon_a.apply_config(routed(&a, &peer, (&OFFICE, &[]), false));
+    daemon_a.kill();
+    let state = a.dir.path().join("state");
+    let cvlancli = env!("CARGO_BIN_EXE_cvlancli");
+    output(&a.netns, &format!("{cvlancli} service block --cvland-state-dir {}", state.display()));
+
+    for ends in Ends::of_desk() {
+        wait_for(&format!("{ends:?}"), || ends.connect(&lan.there).is_some());
+        let error = inside(&a.netns, move || TcpStream::connect((ends.from, PORT))).unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::HostUnreachable, "{ends:?}");
+    }
+    let _daemon_a = a.start();
+    wait_for("the rules are gone", || !output(&a.netns, "ip rule; ip -6 rule").contains("5182:"));
 }
 
 /// The office has no usable router, so the tunnel refuses its packets with a reset.

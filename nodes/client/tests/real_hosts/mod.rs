@@ -6,6 +6,7 @@
 
 mod kernel_wireguard;
 mod ordinary_use;
+mod other_vpns;
 mod restarts;
 mod ssh;
 mod unprivileged;

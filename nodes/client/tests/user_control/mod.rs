@@ -103,7 +103,7 @@ impl Site {
 }
 
 #[track_caller]
-pub fn wait_for_text(part: &str, read: impl Fn() -> String) {
+pub fn wait_for_text(part: &str, mut read: impl FnMut() -> String) {
     until_blocking(part, || {
         let text = read();
         if text.contains(part) { Ok(()) } else { Err(text) }
@@ -269,6 +269,33 @@ fn each_setting_applies_at_once_and_survives_a_restart() {
     wait_for("the offer ends", || {
         !office.controller.ctl("-t acme route list").contains("10.9.0.0")
     });
+}
+
+#[test]
+fn a_list_of_prefixes_limits_the_routes_and_why_names_what_stays_local() {
+    let Some(site) = Site::new() else { return };
+    let mut office = site.start();
+    let why = |office: &Office<'_>, to: &str, expected: &str| {
+        let mut command = office.controller.command(&format!("-t acme why laptop {to} tcp/80"));
+        wait_for_text(expected, || String::from_utf8(command.output().unwrap().stdout).unwrap());
+    };
+    site.wait_for_device(SUBNET_HOST, "cvlan0");
+    ip(&format!("-n {} route add 172.18.7.0/24 via {ROUTER}", site.laptop.0));
+    why(&office, "172.18.7.9", "laptop cannot reach 172.18.7.9");
+    why(&office, "172.18.0.0/16", "laptop sends packets for 172.18.7.0/24 to its own network");
+    why(&office, SUBNET_HOST, "laptop can reach");
+    assert!(office.laptop.cli(&["status"]).contains("172.18.7.0/24 on wan stay local"));
+
+    set(&office.laptop, "--accept-routes=172.18.0.0/24,fd18::/48");
+    for _ in ["running", "restarted"] {
+        site.wait_for_device(SUBNET_HOST, "cvlan0");
+        assert_eq!(site.device("172.18.1.9"), "wan");
+        why(&office, "172.18.1.9", "laptop does not accept the route to 172.18.0.0/16");
+        assert!(office.laptop.cli(&["status"]).contains("only for 172.18.0.0/24, fd18::/48"));
+        office.laptop.restart("laptop", &office.token);
+    }
+    set(&office.laptop, "--accept-routes=yes");
+    site.wait_for_device("172.18.1.9", "cvlan0");
 }
 
 #[test]

@@ -92,6 +92,8 @@ pub(crate) enum RuleSelector {
     ReversePath(u16),
     /// The same, excluding forwarded packets.
     LocalReversePath(u16),
+    /// TCP packets of local sockets to this prefix. The lookup for a new connection has no source port, and does not match.
+    OpenTcp(IpNet),
     Dns(DnsSelector),
 }
 
@@ -587,6 +589,18 @@ fn rule_message(rule: &Rule, ipv6: bool) -> RuleMessage {
             message.attributes.push(RuleAttribute::IpProtocol(UDP.into()));
             let range = RulePortRange { start: *port, end: *port };
             message.attributes.push(RuleAttribute::SourcePortRange(range));
+        }
+        RuleSelector::OpenTcp(prefix) => {
+            message.header.dst_len = prefix.prefix_len();
+            message.attributes.extend([
+                RuleAttribute::Destination(prefix.network()),
+                RuleAttribute::Iifname(LOOPBACK.to_owned()),
+                RuleAttribute::IpProtocol(TCP.into()),
+                RuleAttribute::SourcePortRange(RulePortRange { start: 1, end: u16::MAX - 1 }),
+                // This matches every mark. See `reply_rules::allow_blocked_replies`.
+                RuleAttribute::FwMark(1),
+                RuleAttribute::FwMask(0),
+            ]);
         }
         RuleSelector::Dns(DnsSelector { source, is_tcp }) => {
             let QuerySource { interface, network, port } = source;

@@ -4,6 +4,7 @@
 //! source address yet, and enters the tunnel.
 
 use super::netlink::{MAIN, Netlink, Rule, RuleSelector};
+use super::routing::has_port_rules;
 use ipnet::IpNet;
 use netlink_packet_route::RouteNetlinkMessage as Message;
 use netlink_packet_route::route::RouteProtocol;
@@ -12,6 +13,8 @@ use std::collections::BTreeSet;
 use std::io;
 
 const PRIORITY: u32 = 5178;
+/// Follows the rules for the CVLAN's addresses, and precedes the blocked routes.
+const PRIORITY_BLOCKED: u32 = 5182;
 
 /// All tunnels of a machine share these rules. Each one restores those that it needs.
 pub(super) fn set(
@@ -25,6 +28,19 @@ pub(super) fn set(
     desired
         .iter()
         .try_for_each(|address| netlink.rule_add(&rule(address), address.addr().is_ipv6()))
+}
+
+/// Lets hosts in these subnets connect with TCP while no daemon runs, so that an administrator can repair the machine.
+///
+/// The next daemon deletes the rules, even version 0.6: `exempt_transports` deletes each unknown rule of this priority that has a mark.
+pub fn allow_blocked_replies(subnets: &[IpNet]) -> io::Result<()> {
+    let netlink = Netlink::open()?;
+    subnets.iter().filter(|_| has_port_rules()).try_for_each(|subnet| {
+        let selector = RuleSelector::OpenTcp(*subnet);
+        let rule =
+            Rule { table: MAIN, priority: PRIORITY_BLOCKED, selector, suppress_length: None };
+        netlink.rule_add(&rule, subnet.addr().is_ipv6())
+    })
 }
 
 /// Removes all rules, including those of an earlier process.

@@ -72,8 +72,10 @@ impl AddressPlan {
             let wider = find_supernet(&tunneled, route.prefix).filter(|it| *it != route.prefix);
             if let Some(subnet) = wider.filter(|_| !is_in_range(route.prefix)) {
                 outside.insert(route.prefix);
-                self.local_parts
-                    .extend(routed.contains(&subnet).then(|| LocalPart::new(subnet, route)));
+                let is_served =
+                    prefixes.with_action(PrefixAction::Local).any(|it| it.contains(&route.prefix));
+                let is_reported = routed.contains(&subnet) && !is_served;
+                self.local_parts.extend(is_reported.then(|| LocalPart::new(subnet, route)));
             }
         }
         for address in BTreeSet::from_iter(host.needed_hosts()) {

@@ -193,8 +193,8 @@ fn internet_is_reached_through_exit_node_or_not_at_all() {
         (
             true,
             "0.0.0.0/0 192.168.1.0/24",
-            "0.0.0.0/0 Unreachable, 0.0.0.0/1 Tunnel, 128.0.0.0/1 Tunnel, 203.0.113.9/32 Outside, \
-             ::/0 Unreachable",
+            "0.0.0.0/0 Unreachable, 0.0.0.0/1 Tunnel, 128.0.0.0/1 Tunnel, 192.168.1.0/24 Unreachable, \
+             203.0.113.9/32 Outside, ::/0 Unreachable",
         ),
         (
             true,

@@ -117,20 +117,22 @@ impl<T: Tunnel> Daemon<T> {
         }
     }
 
-    fn reply_state(&self) -> Option<ReplyState> {
-        let ranges = self.active_config()?.addresses.clone();
+    /// The prefixes whose hosts get replies outside the tunnel, if they connect there.
+    pub(super) fn reply_clients(&self) -> Vec<IpNet> {
         let scope = self.route_scope();
         // An exit node takes the new connections of an announced route, but not its replies.
-        let displaced = self.host_routes.routes().iter().filter(|route| {
-            scope.has_exit
-                && route.origin > RouteOrigin::Connected
-                && !is_internet_wide(route.prefix)
-        });
-        let clients = scope.subnets.iter().copied().chain(displaced.map(|route| route.prefix));
+        let routes = self.host_routes.routes().iter().filter(|_| scope.has_exit);
+        let displaced = routes.filter(|route| route.origin > RouteOrigin::Connected);
+        let displaced = displaced.map(|route| route.prefix).filter(|it| !is_internet_wide(*it));
+        IpNet::aggregate(&scope.subnets.iter().copied().chain(displaced).collect())
+    }
+
+    fn reply_state(&self) -> Option<ReplyState> {
+        let ranges = self.active_config()?.addresses.clone();
         let served = self.routes.local_subnets().map(|subnet| subnet.network);
         Some(ReplyState {
             ranges,
-            clients: IpNet::aggregate(&clients.collect()),
+            clients: self.reply_clients(),
             served: served.filter(|subnet| subnet.prefix_len() > 0).collect(),
             rewrites_sources: self.origin_max() > RouteOrigin::Connected,
         })
