@@ -83,6 +83,15 @@ impl<'a> View<'a> {
         found.unwrap_or_else(|| self.find_domain(name))
     }
 
+    /// Returns true if only the map has this name's addresses, so that a recursive resolver finds them nowhere else.
+    pub fn is_own(&self, name: &str) -> bool {
+        let public_zone = self.map.own().and_then(|own| own.public_zone.as_ref());
+        let is_zone = |name| self.zones.iter().chain(public_zone).any(|zone| zone == name);
+        name == DOH_CANARY
+            || suffixes(name).any(is_zone)
+            || parse_reverse_name(name).is_some_and(|it| self.find_reverse(it).is_some())
+    }
+
     /// Moves a name from `zone` to the first zone, in which records are stored.
     fn rename(&self, name: &str, zone: &str) -> Option<String> {
         let prefix = name.strip_suffix(zone).filter(|it| it.is_empty() || it.ends_with('.'))?;
@@ -115,7 +124,8 @@ impl<'a> View<'a> {
         Some(self.find_record(self.map.record(&format!("*.{closest_encloser}"))?))
     }
 
-    fn find_domain(&self, name: &str) -> Lookup {
+    /// Looks up the split DNS domain of a name, even if a record hides it.
+    pub fn find_domain(&self, name: &str) -> Lookup {
         if name == DOH_CANARY && !self.zones.is_empty() {
             return Lookup::NxDomain;
         }

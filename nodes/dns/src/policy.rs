@@ -7,7 +7,7 @@ use crate::names::{Lookup, ROOT, View, is_public_question};
 use crate::packet::{Origin, PORT};
 use crate::reply::{Query, Unsupported, error};
 use crate::resolvers::Resolvers;
-use crate::sockets::{SocketOptions, is_this_host, source_for};
+use crate::sockets::{SocketOptions, is_this_host, selected_source, source_for};
 use crate::transport::Transport;
 use cvlan_base::net::internet::non_internet_ranges;
 use cvlan_link::network_map::SharedMap;
@@ -78,7 +78,7 @@ pub(crate) struct Policy {
     pub tunnel_routes: Option<Arc<dyn Fn(IpAddr) -> bool + Send + Sync>>,
     pub socket_options: Option<Arc<ChooseSocket>>,
     pub tunnel_transport: Option<Arc<dyn Transport>>,
-    /// Whether each split DNS server is this host, and when that was checked.
+    /// Whether each split DNS server or client is this host, and when that was checked.
     host_checks: Arc<Mutex<BTreeMap<IpAddr, (bool, Instant)>>>,
 }
 
@@ -118,6 +118,9 @@ impl Policy {
         };
         let respond =
             |response: Option<Vec<u8>>| response.map_or(Decision::Ignore, Decision::Answer);
+        if !is_guest && let Some(decision) = self.decide_between_servers(origin, message) {
+            return decision;
+        }
         let query = match Query::parse(message) {
             Err(Unsupported::NotAQuery) => return Decision::Ignore,
             Err(Unsupported::Rejected(rcode)) if asked.is_none() => {
@@ -144,11 +147,10 @@ impl Policy {
         if is_foreign && query.is_short() && !is_machine {
             return respond(query.answer(&Lookup::NxDomain));
         }
-        let skips_root = query.is_short() || (asked.is_some() && !query.desires_recursion());
         let attempts = match found {
-            Lookup::OtherDomain => self.foreign_servers(origin, &query),
-            Lookup::Split { domain, .. } if domain == ROOT && skips_root => {
-                self.foreign_servers(origin, &query)
+            Lookup::OtherDomain => self.default_servers(origin),
+            Lookup::Split { domain, .. } if domain == ROOT && query.is_short() => {
+                self.default_servers(origin)
             }
             Lookup::Split { domain, servers } => {
                 self.split_servers(origin, domain == ROOT, &servers)
@@ -156,6 +158,30 @@ impl Policy {
             found => return respond(query.answer(&found)),
         };
         Decision::Forward(Plan(attempts))
+    }
+
+    /// Passes on a message that a name server has addressed to another one, because no other server can answer it.
+    /// Returns `None` if the message follows the order of resolution.
+    fn decide_between_servers(&self, origin: Origin, message: &[u8]) -> Option<Decision> {
+        let (server, query) = (origin.asked?, Query::first_question(message)?);
+        let is_maintenance = query.is_zone_maintenance();
+        let is_iterative = !query.desires_recursion()
+            && !View::new(&self.map.read(), &|_| false).is_own(&query.name);
+        if !(is_maintenance || is_iterative) || self.local_names.contains(&query.name) {
+            return None;
+        }
+
+        // With an exit node, the local network sees only the names of the domains that it serves.
+        let is_tunneled = self.is_tunneled(server.ip()) || self.is_behind_exit(server);
+        let serves_domain = || {
+            matches!(View::new(&self.map.read(), &|_| false).find_domain(&query.name),
+                Lookup::Split { domain, servers } if domain != ROOT && servers.contains(&server.ip()))
+        };
+        if self.exit.is_none() || is_tunneled || serves_domain() {
+            return Some(Decision::Forward(Plan(vec![self.asked(origin, server, is_tunneled)])));
+        }
+        // A secondary logs a refusal, but would trust the serial of another server.
+        error(message, OptRcode::REFUSED).filter(|_| is_maintenance).map(Decision::Answer)
     }
 
     /// Another server may support the message, but a private name must not reach the default servers.
@@ -200,7 +226,9 @@ impl Policy {
         };
         if is_denial
             && self.settings.role != Role::Exit
-            && Query::parse(query).is_ok_and(|query| is_ancestor(&query) || has_record(&query))
+            && Query::parse(query).is_ok_and(|query| {
+                !query.is_zone_maintenance() && (is_ancestor(&query) || has_record(&query))
+            })
         {
             return error(query, OptRcode::NOERROR).unwrap_or(response);
         }
@@ -234,17 +262,6 @@ impl Policy {
             }
     }
 
-    /// The default servers, except for a recursive resolver on this machine. That one needs the
-    /// referrals of the server that it asked, which it reaches through the exit node's route.
-    fn foreign_servers(&self, origin: Origin, query: &Query) -> Vec<Attempt> {
-        match origin.asked {
-            Some(server) if !query.desires_recursion() && self.is_behind_exit(server) => {
-                vec![Attempt { server, path: self.path(origin, server, true), kind: Kind::Asked }]
-            }
-            _ => self.default_servers(origin),
-        }
-    }
-
     /// The servers for a name that is in no split DNS domain.
     fn default_servers(&self, origin: Origin) -> Vec<Attempt> {
         let Some(Remote { server, transport }) = &self.exit else {
@@ -258,12 +275,9 @@ impl Policy {
     fn network_servers(&self, origin: Origin) -> Vec<Attempt> {
         // A gateway's host is not in the CVLAN, even if their addresses overlap.
         let is_in_cvlan = self.settings.role != Role::Gateway;
-        let attempt = |server: SocketAddr, kind| {
-            let is_tunneled = is_in_cvlan && self.is_tunneled(server.ip());
-            Attempt { server, path: self.path(origin, server, is_tunneled), kind }
-        };
-        if let Some(asked) = origin.asked {
-            return vec![attempt(asked, Kind::Asked)];
+        let is_tunneled = |server: SocketAddr| is_in_cvlan && self.is_tunneled(server.ip());
+        if let Some(server) = origin.asked {
+            return vec![self.asked(origin, server, is_tunneled(server))];
         }
         let mut resolvers = self.settings.resolvers.list();
         resolvers.retain(|server| !(is_in_cvlan && self.is_virtual(server.ip())));
@@ -271,7 +285,25 @@ impl Policy {
             Role::Machine if self.is_this_host(server) => Kind::LocalResolver,
             _ => Kind::Listed,
         };
-        resolvers.into_iter().map(|server| attempt(server, kind(server))).collect()
+        let path = |server| self.path(origin, server, is_tunneled(server));
+        let attempt = |server| Attempt { server, path: path(server), kind: kind(server) };
+        resolvers.into_iter().map(attempt).collect()
+    }
+
+    /// The server that the client asked. Its ACL must see the address to which the client is bound.
+    fn asked(&self, origin: Origin, server: SocketAddr, is_tunneled: bool) -> Attempt {
+        let mut path = self.path(origin, server, is_tunneled);
+        // The capture skips IPv4 sockets that are bound to an address outside the CVLAN.
+        if let Path::Socket(options) = &mut path
+            && origin.client.is_ipv6()
+            && !is_tunneled
+            && self.map.read().resolve_address(origin.client).is_none()
+            && self.is_this_host((origin.client, PORT).into())
+            && selected_source(server).is_ok_and(|selected| selected != origin.client)
+        {
+            options.source = Some(origin.client);
+        }
+        Attempt { server, path, kind: Kind::Asked }
     }
 
     /// The servers of a split DNS domain. Only the root falls back to the default servers.

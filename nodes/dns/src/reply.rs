@@ -63,11 +63,10 @@ impl<'a> Query<'a> {
         Self::first_question(message.as_slice()).ok_or(Unsupported::NotAQuery)
     }
 
-    /// Reads the first question of a standard query, even if [`Self::parse`] rejects the message.
+    /// Reads the first question of a request, even if [`Self::parse`] rejects it. That of a NOTIFY or UPDATE is its zone.
     pub fn first_question(message: &'a [u8]) -> Option<Self> {
         let message = Message::from_slice(message).ok()?;
-        let question =
-            message.first_question().filter(|_| message.header().opcode() == Opcode::QUERY)?;
+        let question = message.first_question().filter(|_| !message.header().qr())?;
         let mut name = String::with_capacity(64);
         for label in question.qname().iter() {
             if !name.is_empty() && !label.is_root() {
@@ -85,6 +84,18 @@ impl<'a> Query<'a> {
     /// Returns false for the queries that a recursive resolver sends to authoritative servers.
     pub fn desires_recursion(&self) -> bool {
         self.message.header().rd()
+    }
+
+    /// Returns true for a NOTIFY, an UPDATE, a secondary's refresh or transfer, and a signed message.
+    pub fn is_zone_maintenance(&self) -> bool {
+        let is_signed = self.message.additional().is_ok_and(|records| {
+            records.flatten().any(|record| [Rtype::TSIG, Rtype::SIG].contains(&record.rtype()))
+        });
+        let is_refresh = self.qtype == Rtype::SOA && !self.desires_recursion();
+        self.message.header().opcode() != Opcode::QUERY
+            || is_refresh
+            || self.message.is_xfr()
+            || is_signed
     }
 
     /// Returns true if a single label could mean a host. Resolvers also ask about top-level

@@ -27,6 +27,8 @@ pub struct SocketOptions {
     pub mark: Option<u32>,
     /// The network interface to bind to (`SO_BINDTODEVICE`).
     pub device: Option<String>,
+    /// The address to bind to. By default the kernel selects one.
+    pub source: Option<IpAddr>,
     /// The packets are tagged by their hop limit, so that a `cvland` on this host only forwards them.
     pub is_relayed: bool,
 }
@@ -81,6 +83,7 @@ impl Sockets {
         query: &[u8],
     ) -> io::Result<SentQuery> {
         let socket = open(server, Type::DGRAM, options)?;
+        options.source.map_or(Ok(()), |source| socket.bind(&SocketAddr::new(source, 0).into()))?;
         socket.connect(&server.into())?;
         let registration = self.register(&socket, Protocol::Udp, server)?;
         socket.send(query)?;
@@ -95,7 +98,7 @@ impl Sockets {
     ) -> io::Result<SentStream> {
         let socket = open(server, Type::STREAM, options)?;
         // The port must be registered before the SYN leaves.
-        socket.bind(&SocketAddr::new(unspecified(server), 0).into())?;
+        socket.bind(&SocketAddr::new(options.source.unwrap_or(unspecified(server)), 0).into())?;
         let registration = self.register(&socket, Protocol::Tcp, server)?;
         let mut stream = TcpSocket::from_std_stream(socket.into()).connect(server).await?;
         stream.write_all(&framed(query)?).await?;
@@ -108,7 +111,10 @@ impl Sockets {
         protocol: Protocol,
         destination: SocketAddr,
     ) -> io::Result<Registration> {
-        let flow = Flow { protocol, source: local_address(socket)?, destination };
+        let mut flow = Flow { protocol, source: local_address(socket)?, destination };
+        if protocol == Protocol::Tcp {
+            flow.source.set_ip(unspecified(destination));
+        }
         self.flows.lock().open.insert(flow);
         Ok(Registration(self.clone(), flow))
     }
@@ -175,8 +181,12 @@ pub(crate) fn is_this_host(server: SocketAddr) -> bool {
 }
 
 /// The source address of the ordinary route to a server. It sends nothing.
-pub(crate) fn source_for(mut server: SocketAddr) -> io::Result<IpAddr> {
-    server.set_port(DISCARD_PORT);
+pub(crate) fn source_for(server: SocketAddr) -> io::Result<IpAddr> {
+    selected_source((server.ip(), DISCARD_PORT).into())
+}
+
+/// The source address that the kernel gives an unbound socket for this server and port. It sends nothing.
+pub(crate) fn selected_source(server: SocketAddr) -> io::Result<IpAddr> {
     let socket = open(server, Type::DGRAM, &SocketOptions::default())?;
     socket.connect(&server.into())?;
     Ok(local_address(&socket)?.ip())

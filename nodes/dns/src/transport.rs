@@ -1,7 +1,7 @@
 //! The interface to an upstream server that no kernel socket reaches.
 
 use domain::base::Message;
-use domain::base::iana::Rcode;
+use domain::base::iana::{Opcode, Rcode};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
@@ -34,17 +34,18 @@ pub trait Transport: Send + Sync + 'static {
 }
 
 /// Returns true if the message has the ID and the question of the query (RFC 5452, section 9.1).
-/// A server that rejects a query may omit the question, but then sends no answer records.
+/// A server that rejects a query may omit the question, but then sends no answer records. So may a server
+/// that accepts an UPDATE (RFC 2136, section 3.8).
 pub(crate) fn is_response(message: &[u8], query: &[u8]) -> bool {
     let (Ok(message), Ok(query)) = (Message::from_slice(message), Message::from_slice(query))
     else {
         return false;
     };
     let (header, counts) = (message.header(), message.header_counts());
-    let is_rejection = counts.qdcount() == 0
-        && counts.ancount() == 0
-        && ![Rcode::NOERROR, Rcode::NXDOMAIN].contains(&header.rcode());
-    message.is_answer(query) || (is_rejection && header.qr() && header.id() == query.header().id())
+    let needs_question = query.header().opcode() == Opcode::QUERY
+        && [Rcode::NOERROR, Rcode::NXDOMAIN].contains(&header.rcode());
+    let is_bare = counts.qdcount() == 0 && counts.ancount() == 0 && !needs_question;
+    message.is_answer(query) || (is_bare && header.qr() && header.id() == query.header().id())
 }
 
 /// Prefixes a message with its length, for TCP (RFC 1035, section 4.2.2).

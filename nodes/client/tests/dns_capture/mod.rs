@@ -427,3 +427,36 @@ fn a_compose_containers_socket_keeps_resolving_when_the_capture_ends() {
         office.web.cli(&Vec::from_iter(resume.split(' ')));
     }
 }
+
+#[test]
+fn a_secondary_reaches_its_primary_from_its_own_address() {
+    let Some(site) = Site::new() else { return };
+    for (netns, address) in [
+        (&site.net, "2001:db8::1/64 dev br0"),
+        (&site.web, "2001:db8::50/64 dev wan"),
+        // The kernel selects a deprecated address only for a socket that is bound to it.
+        (&site.web, "2001:db8::53/64 dev wan preferred_lft 0"),
+    ] {
+        ip(&format!("-n {} addr add {address} nodad", netns.0));
+    }
+    let ipv6_server = NameServer::start(&site.net, "2001:db8::1", PUBLIC);
+    set_name_servers(&site.web, &["127.0.0.1"]);
+    let office = site.start();
+    office.controller.ctl("-t acme name add corp.example --to db");
+    for server in [SERVER, "2001:db8::1"] {
+        wait_for("the record hides the zone's apex", || {
+            dig(&site.web, &format!("@{server} corp.example")) == office.db_address
+        });
+    }
+
+    for (server, options, source) in [
+        (&site.server, "@192.0.2.1", "192.0.2.50"),
+        (&ipv6_server, "@2001:db8::1", "2001:db8::50"),
+        (&ipv6_server, "@2001:db8::1 -b 2001:db8::53", "2001:db8::53"),
+    ] {
+        for protocol in ["+notcp", "+tcp"] {
+            let answer = dig(&site.web, &format!("+norecurse {protocol} {options} corp.example"));
+            assert_eq!([answer, server.last_client()], [PUBLIC, source], "{protocol} {options}");
+        }
+    }
+}

@@ -28,6 +28,7 @@ pub fn has_clients() -> bool {
 pub struct NameServer {
     answer: Ipv4Addr,
     names: Arc<Mutex<Vec<String>>>,
+    last_client: Arc<Mutex<Option<IpAddr>>>,
 }
 
 impl NameServer {
@@ -36,11 +37,13 @@ impl NameServer {
         let at = (address.parse::<IpAddr>().unwrap(), 53);
         let bind = move || (UdpSocket::bind(at).unwrap(), TcpListener::bind(at).unwrap());
         let (udp, tcp) = web_page::run(netns, bind).join().unwrap();
-        let server = Self { answer: answer.parse().unwrap(), names: Arc::default() };
+        let (names, last_client) = Default::default();
+        let server = Self { answer: answer.parse().unwrap(), names, last_client };
         let (for_udp, for_tcp) = (server.clone(), server.clone());
         thread::spawn(move || {
             let mut query = [0; 1_500];
             while let Ok((length, client)) = udp.recv_from(&mut query) {
+                *for_udp.last_client.lock() = Some(client.ip());
                 if let Some(response) = for_udp.respond(&query[..length]) {
                     let _ = udp.send_to(&response, client);
                 }
@@ -60,7 +63,13 @@ impl NameServer {
         self.names.lock().clone()
     }
 
+    /// The source address of the latest query.
+    pub fn last_client(&self) -> String {
+        self.last_client.lock().unwrap().to_string()
+    }
+
     fn serve_stream(&self, mut stream: TcpStream) -> io::Result<()> {
+        *self.last_client.lock() = Some(stream.peer_addr()?.ip());
         loop {
             let mut length = [0; 2];
             stream.read_exact(&mut length)?;

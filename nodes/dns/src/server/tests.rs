@@ -1,5 +1,6 @@
 //! Tests of the whole server. Its upstream servers are simulated, except in `sockets.rs`.
 
+mod between_servers;
 mod forwarding;
 mod limits;
 mod names;
