@@ -12,6 +12,7 @@ mod host_guard;
 mod host_routes;
 mod reject_routes;
 mod restarts;
+mod silent_subnets;
 mod ssh_ident;
 mod web_page;
 mod workers;

@@ -16,8 +16,9 @@ use std::net::{IpAddr, SocketAddr};
 
 pub use crate::platform::is_uplink_down;
 pub use crate::platform::{
-    NameServerWatch, first_name_server, has_carrier, has_default_route, host_addresses,
-    interface_exists, is_ipv6_off, name_servers, packets_of, resolve_neighbour, search_domains,
+    NameServerWatch, confirm_neighbours, first_name_server, has_carrier, has_default_route,
+    host_addresses, interface_exists, is_ipv6_off, name_servers, packets_of, resolve_neighbour,
+    search_domains,
 };
 
 /// Maximum number of reported endpoints, matching the controller's limit.
@@ -157,6 +158,14 @@ impl Interfaces {
             names.extend(through.map(|(interface, _)| interface.clone()));
         }
         names
+    }
+
+    /// The interface on whose link this host is, with this machine's address there and its IPv4 addresses.
+    pub fn link_of(&self, host: IpAddr) -> Option<(&str, Vec<IpNet>)> {
+        let links = || self.reachable("").filter(|found| found.kind != InterfaceKind::Tunnel);
+        let link = links().find(|found| found.net.contains(&host))?;
+        let ipv4 = links().filter(|it| it.interface == link.interface && it.net.addr().is_ipv4());
+        Some((&link.interface, ipv4.chain([link]).map(|found| found.net).collect()))
     }
 
     /// The networks of this host's containers and virtual machines, each with its interface.

@@ -2,7 +2,9 @@
 
 use std::net::SocketAddr;
 
-pub use crate::platform::{find_round_trip, is_local_client, tcp_connections, tcp_listeners};
+pub use crate::platform::{
+    answered_connections, find_round_trip, is_local_client, tcp_connections, tcp_listeners,
+};
 
 /// An open TCP connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

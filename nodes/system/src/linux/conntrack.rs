@@ -1,7 +1,10 @@
 //! Reads and deletes entries of the kernel's connection tracking table.
 
-use super::raw_netlink::{IPPROTO_TCP, RawRequest, address_family, field, octets, read_address};
+use super::raw_netlink::{
+    AF_INET, IPPROTO_TCP, RawRequest, address_family, field, octets, read_address,
+};
 use crate::tcp_sockets::TcpEnds;
+use netlink_packet_core::NLM_F_DUMP;
 use netlink_sys::protocols::NETLINK_NETFILTER;
 use std::io;
 use std::net::SocketAddr;
@@ -11,6 +14,7 @@ const CT_GET: u16 = 0x101;
 const CT_DELETE: u16 = 0x102;
 const CTA_TUPLE_ORIG: u16 = 1;
 const CTA_TUPLE_REPLY: u16 = 2;
+const CTA_STATUS: u16 = 3;
 const CTA_MARK: u16 = 8;
 const CTA_MARK_MASK: u16 = 21;
 const CTA_TUPLE_IP: u16 = 1;
@@ -23,6 +27,9 @@ const CTA_PROTO_SRC_PORT: u16 = 2;
 const NLA_F_NESTED: u16 = 0x8000;
 const NLA_HDRLEN: usize = 4;
 const NFGENMSG_BYTES: usize = 4;
+const IPS_SEEN_REPLY: u32 = 2;
+/// Maximum number of entries that are read from a dump.
+const DUMPED_MAX: usize = 16_384;
 
 /// Returns true if the kernel already tracks the connections of this network namespace.
 pub fn is_tracking_connections() -> bool {
@@ -36,6 +43,16 @@ pub fn delete_connections(mark: u32) -> io::Result<()> {
     payload.extend(attribute(CTA_MARK, &mark.to_be_bytes()));
     payload.extend(attribute(CTA_MARK_MASK, &u32::MAX.to_be_bytes()));
     request(CT_DELETE, &payload).send().map(drop)
+}
+
+/// A sample of the tracked TCP connections whose server has replied, with their ends before NAT.
+pub fn answered_connections() -> Vec<TcpEnds> {
+    let dump = RawRequest { flags: NLM_F_DUMP, ..request(CT_GET, &[0; NFGENMSG_BYTES]) };
+    let answered = |entry: &Vec<u8>| {
+        let status = field(find_attribute(entry.get(NFGENMSG_BYTES..)?, CTA_STATUS)?, 0)?;
+        original_ends(entry).filter(|_| u32::from_be_bytes(status) & IPS_SEEN_REPLY != 0)
+    };
+    dump.exchange_up_to(DUMPED_MAX).unwrap_or_default().iter().filter_map(answered).collect()
 }
 
 /// Returns the ends that an outbound connection had before NAT, or `None` if the kernel does not track it.
@@ -54,13 +71,20 @@ pub(super) fn find_original(translated: TcpEnds) -> Option<TcpEnds> {
     let mut payload = vec![family, 0, 0, 0];
     payload.extend(attribute(CTA_TUPLE_REPLY | NLA_F_NESTED, &tuple));
 
-    let entry = request(CT_GET, &payload).exchange().ok()?.pop()?;
+    original_ends(&request(CT_GET, &payload).exchange().ok()?.pop()?)
+}
+
+/// Returns `None` unless the entry is a TCP connection.
+fn original_ends(entry: &[u8]) -> Option<TcpEnds> {
+    let family = *entry.first()?;
+    let source_address = if family == AF_INET { CTA_IP_V4_SRC } else { CTA_IP_V6_SRC };
     let original = find_attribute(entry.get(NFGENMSG_BYTES..)?, CTA_TUPLE_ORIG)?;
+    let protocol = find_attribute(original, CTA_TUPLE_PROTO)?;
+    find_attribute(protocol, CTA_PROTO_NUM).filter(|number| *number == [IPPROTO_TCP])?;
     let end = |side: u16| {
         let address =
             find_attribute(find_attribute(original, CTA_TUPLE_IP)?, source_address + side)?;
-        let port =
-            find_attribute(find_attribute(original, CTA_TUPLE_PROTO)?, CTA_PROTO_SRC_PORT + side)?;
+        let port = find_attribute(protocol, CTA_PROTO_SRC_PORT + side)?;
         Some(SocketAddr::new(read_address(family, address)?, u16::from_be_bytes(field(port, 0)?)))
     };
     Some(TcpEnds { client: end(0)?, server: end(1)? })

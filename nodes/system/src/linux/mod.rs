@@ -38,7 +38,7 @@ mod tun_keeper;
 mod upstream;
 mod watch;
 
-pub use conntrack::{delete_connections, is_tracking_connections};
+pub use conntrack::{answered_connections, delete_connections, is_tracking_connections};
 pub use dns_device::QueryDevice;
 pub use dns_rules::{CaptureRouting, RESPONSE_MARK, UNCAPTURED_MARK};
 pub use file_watch::FileWatch;
@@ -53,7 +53,7 @@ pub use interfaces::{
     carrier_changes, has_carrier, host_addresses, interface_exists, interfaces_read, is_ipv6_off,
     packets_of,
 };
-pub use neighbours::resolve_neighbour;
+pub use neighbours::{confirm_neighbours, resolve_neighbour};
 pub use netlink::{interface_to, source_to};
 pub use nft::{FilterError, FilterTable, find_closed_firewall};
 pub use nft_watch::{RuleLoss, TableWatch};

@@ -21,6 +21,11 @@ pub(super) struct RawRequest<'a> {
 impl RawRequest<'_> {
     /// Returns the payloads of the responses: one, unless the request is a dump.
     pub fn exchange(&self) -> io::Result<Vec<Vec<u8>>> {
+        self.exchange_up_to(usize::MAX)
+    }
+
+    /// Abandons a dump once it has at least this many responses.
+    pub fn exchange_up_to(&self, count: usize) -> io::Result<Vec<Vec<u8>>> {
         let socket = self.send()?;
         let mut payloads = Vec::new();
         loop {
@@ -37,7 +42,7 @@ impl RawRequest<'_> {
                 }
                 payloads.push(payload.to_vec());
             }
-            if self.flags & NLM_F_DUMP == 0 {
+            if self.flags & NLM_F_DUMP == 0 || payloads.len() >= count {
                 return Ok(payloads);
             }
         }

@@ -15,6 +15,7 @@
 mod counter_request;
 mod firewall_drops;
 mod lost_networks;
+mod probe;
 mod refusal;
 mod rules;
 mod silent_networks;
@@ -34,6 +35,7 @@ use cvlan_system::packet_filter::{
 use firewall_drops::FirewallDrops;
 use ipnet::IpNet;
 use lost_networks::LostNetwork;
+use probe::Suspect;
 use rules::{SWITCHED_ON, delete_table_script, ordered, rules};
 use silent_networks::{ATTEMPT_TTL_S, SilentNetworks};
 use std::collections::{BTreeMap, BTreeSet};
@@ -41,6 +43,7 @@ use std::io;
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
+use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 pub(super) use counter_request::CounterRequests;
@@ -100,6 +103,8 @@ pub struct Forwarder {
     check_warnings: Vec<Warning>,
     firewall_drops: FirewallDrops,
     silent_networks: SilentNetworks,
+    /// Each returns its subnet, and the attempts that it could not explain.
+    probes: JoinSet<(IpNet, Vec<IpAddr>)>,
     readings: CounterReadings,
     /// The rules of other programs at the time when packets were dropped.
     ruleset: Option<String>,
@@ -137,6 +142,7 @@ impl Forwarder {
             check_warnings: Vec::new(),
             firewall_drops: FirewallDrops::default(),
             silent_networks: SilentNetworks::default(),
+            probes: JoinSet::new(),
             readings: CounterReadings::default(),
             ruleset: None,
             packets: 0,
@@ -210,6 +216,10 @@ impl Forwarder {
                     continue;
                 }
             }
+            while let Some(Ok((network, unexplained))) = self.probes.try_join_next() {
+                self.silent_networks.conclude(&network, &unexplained, Instant::now());
+                self.publish_warnings(self.collect_warnings(desired));
+            }
             if let Some(request) = request {
                 // The firewall may have been fixed.
                 self.detect_firewall_change().await;
@@ -240,7 +250,14 @@ impl Forwarder {
         self.firewall_drops.count_packets(networks.len(), &counted, now);
         self.silent_networks.count(&networks, &counted, now);
         if let Some(attempts) = attempts {
-            self.silent_networks.evaluate(&networks, &attempts, now);
+            let mut suspects = self.silent_networks.evaluate(&networks, &attempts, now);
+            for &forwarded in &desired.networks {
+                let Some(silent) = suspects.remove(&forwarded.network) else { continue };
+                let suspect = Suspect { forwarded, silent, addresses: desired.addresses.clone() };
+                self.probes.spawn(async move {
+                    (forwarded.network, suspect.unexplained_attempts().await)
+                });
+            }
         }
         self.publish_warnings(self.collect_warnings(desired));
         if self.ruleset.is_none() {

@@ -3,10 +3,10 @@
 //!
 //! ```text
 //!  attempted connections and pings sent ─► sets in the kernel ─┐
-//!  replies of any kind ─► counters ────────────────────────────┴─► none in time, from enough hosts ─► silent
+//!  replies of any kind ─► counters ────────────────────────────┴─► none in time, from enough hosts ─► probe ─► silent
 //! ```
-//! A single silent host says nothing about its subnet. Packets that expect no reply are ignored,
-//! and no host is ever probed.
+//! A single silent host says nothing about its subnet. Packets that expect no reply are ignored.
+//! Several hosts may just be switched off, so `probe.rs` has the last word.
 
 use super::firewall_drops::counters;
 use cvlan_system::packet_filter::Attempt;
@@ -39,11 +39,13 @@ pub(super) struct SilentNetworks {
 struct Traffic {
     sent: u64,
     replies: u64,
-    last_reply: Option<Instant>,
+    /// The time of the last reply or probe. Earlier attempts do not count.
+    settled: Option<Instant>,
     /// When a packet was last sent to the subnet, if there has been no reply since.
     unanswered: Option<Instant>,
     /// Attempts since the last reply, with their hosts and start times.
     tried: BTreeMap<String, (IpAddr, Instant)>,
+    is_probed: bool,
     is_silent: bool,
 }
 
@@ -71,9 +73,14 @@ impl SilentNetworks {
         }
     }
 
-    /// Determines which subnets are silent. `attempts` comes from the kernel, and `networks` is
-    /// sorted longest prefix first.
-    pub fn evaluate(&mut self, networks: &[IpNet], attempts: &[Attempt], now: Instant) {
+    /// Returns the subnets that need a probe, each with the hosts of its unanswered attempts. `attempts` comes from
+    /// the kernel, and `networks` is sorted longest prefix first.
+    pub fn evaluate(
+        &mut self,
+        networks: &[IpNet],
+        attempts: &[Attempt],
+        now: Instant,
+    ) -> BTreeMap<IpNet, Vec<IpAddr>> {
         self.last_evaluated = Some(now);
         let remembered: BTreeSet<&str> = attempts.iter().map(|a| a.name.as_str()).collect();
         for traffic in self.networks.values_mut() {
@@ -85,8 +92,17 @@ impl SilentNetworks {
                 traffic.add_attempt(attempt, now);
             }
         }
-        for traffic in self.networks.values_mut() {
-            traffic.evaluate(now);
+        let all = self.networks.iter_mut();
+        all.filter_map(|(network, traffic)| Some((*network, traffic.evaluate(now)?))).collect()
+    }
+
+    /// Takes the attempts that a probe could not explain. A reply during the probe overrides it.
+    pub fn conclude(&mut self, network: &IpNet, unexplained: &[IpAddr], now: Instant) {
+        if let Some(traffic) = self.networks.get_mut(network).filter(|traffic| traffic.is_probed) {
+            traffic.tried.clear();
+            traffic.settled = Some(now);
+            traffic.is_probed = false;
+            traffic.is_silent = are_enough(unexplained);
         }
     }
 
@@ -100,7 +116,7 @@ impl Traffic {
     fn count(&mut self, sent: u64, replies: u64, now: Instant) {
         // Counters restart at 0 whenever the rules change.
         if replies != self.replies && replies > 0 {
-            *self = Self { last_reply: Some(now), ..Self::default() };
+            *self = Self { settled: Some(now), ..Self::default() };
         } else if sent != self.sent && sent > 0 {
             self.unanswered = Some(now);
         }
@@ -109,17 +125,24 @@ impl Traffic {
 
     fn add_attempt(&mut self, attempt: &Attempt, now: Instant) {
         let at = now.checked_sub(attempt.age).unwrap_or(now);
-        if self.last_reply.is_none_or(|last_reply| at > last_reply) {
+        if self.settled.is_none_or(|settled| at > settled) {
             self.tried.entry(attempt.name.clone()).or_insert((attempt.host, at));
         }
     }
 
-    fn evaluate(&mut self, now: Instant) {
+    fn evaluate(&mut self, now: Instant) -> Option<Vec<IpAddr>> {
         let is_late = |at: Instant| now.saturating_duration_since(at) >= REPLY_TIMEOUT;
-        let late = self.tried.values().filter(|(_, at)| is_late(*at)).map(|(host, _)| host);
-        let hosts: BTreeSet<&IpAddr> = late.clone().collect();
-        self.is_silent |= hosts.len() >= SILENT_HOSTS_MIN || late.count() >= SILENT_ATTEMPTS_MIN;
+        let late = self.tried.values().filter(|(_, at)| is_late(*at)).map(|(host, _)| *host);
+        let late = Vec::from_iter(late);
+        let needs_probe = !self.is_silent && !self.is_probed && are_enough(&late);
+        self.is_probed |= needs_probe;
+        needs_probe.then_some(late)
     }
+}
+
+/// Returns true if unanswered attempts to these hosts say something about their subnet.
+fn are_enough(hosts: &[IpAddr]) -> bool {
+    BTreeSet::from_iter(hosts).len() >= SILENT_HOSTS_MIN || hosts.len() >= SILENT_ATTEMPTS_MIN
 }
 
 #[cfg(test)]
@@ -145,7 +168,9 @@ mod tests {
                 age: Duration::from_secs(second - at),
             };
             let attempts: Vec<Attempt> = tried.iter().enumerate().map(attempt).collect();
-            silent.evaluate(&networks, &attempts, now);
+            for (network, hosts) in silent.evaluate(&networks, &attempts, now) {
+                silent.conclude(&network, &hosts, now);
+            }
             assert_eq!(silent.is_silent(&networks[0]), *is_silent, "{what}, second {second}");
             assert!(!silent.is_silent(&networks[1]), "{what}: the wider network");
         }
