@@ -47,6 +47,7 @@ pub fn start(app: &Arc<App>, options: &Options, certs: Certificates) -> Vec<Join
         spawn(membership_reconciler::run_reconciler(reconciler)),
         spawn(tree_head_signer::run_checkpoint_signing(signer.0, signer.1)),
         spawn(certificates::renew(app.clone(), server, names, member)),
+        spawn(presence::report(app.clone(), options.presence_expiry)),
         spawn(presence::expire(app.clone(), options.presence_expiry)),
         spawn(ephemeral::run_removal(app.clone(), options.ephemeral_timeout)),
         spawn(partition::watch(app.clone(), options.presence_expiry)),

@@ -170,3 +170,56 @@ async fn a_restart_and_a_removal_end_sessions_at_once() {
     assert!(cluster.members[removed].wait_for_exit().await.success());
     cluster.until_online(&["one"], &["two"]).await;
 }
+
+/// Routes a subnet through both machines, and restarts their controller while the first is active.
+async fn restart_under_routers(cluster: &mut Cluster, routers: [&Agent; 2]) {
+    let _streams = (routers[0].connect(cluster, 0).await, routers[1].connect(cluster, 0).await);
+    for via in ["nas", "spare"] {
+        let route = json!({"prefix": "192.168.1.0/24", "via": via});
+        cluster.post(0, "/tenants/acme/routes", route).await.expect(201);
+    }
+    cluster.until_online(&["nas", "spare"], &[]).await;
+    cluster.members[0].kill();
+    cluster.members[0].start_again();
+}
+
+async fn active_router(cluster: &Cluster) -> Value {
+    let routes = cluster.get(0, "/tenants/acme/routes").await.expect(200).body;
+    let mut routes = routes["items"].as_array().unwrap().iter();
+    routes.find(|route| route["state"] == "active").map_or(Value::Null, |it| it["via"].clone())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_route_waits_for_its_router_after_a_controller_restarts() {
+    let mut cluster = Cluster::three().await;
+    let [nas, spare] = agents(&mut cluster, ["nas", "spare"]).await;
+    restart_under_routers(&mut cluster, [&nas, &spare]).await;
+    cluster.until_online(&[], &["spare"]).await;
+    let _spare = spare.connect(&cluster, 0).await;
+    cluster.until_online(&["spare"], &[]).await;
+    assert_eq!(active_router(&cluster).await, "nas");
+
+    // Once it is back, its failure counts as usual.
+    let before = transitions(&cluster, 0).await.len();
+    let stream = nas.connect(&cluster, 0).await;
+    until("the log has the new session", async || {
+        let all = transitions(&cluster, 0).await;
+        if all.len() > before { Ok(()) } else { Err(format!("{all:?}")) }
+    })
+    .await;
+    drop(stream);
+    cluster.until_online(&["spare"], &["nas"]).await;
+    assert_eq!(active_router(&cluster).await, "spare");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_router_that_does_not_return_after_a_restart_loses_its_route() {
+    let mut cluster = Cluster::three_with(&["--presence-expiry", "8"]).await;
+    let [nas, spare] = agents(&mut cluster, ["nas", "spare"]).await;
+    restart_under_routers(&mut cluster, [&nas, &spare]).await;
+    let failover = async {
+        cluster.until_online(&["spare"], &["nas"]).await;
+        assert_eq!(active_router(&cluster).await, "spare");
+    };
+    spare.connected_during(Listener::of(&cluster, 0), failover).await;
+}

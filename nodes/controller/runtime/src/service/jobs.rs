@@ -4,7 +4,6 @@ use crate::base::task::spawn;
 use crate::service::App;
 use crate::service::agents::app_maps;
 use crate::service::agents::failover;
-use crate::service::agents::presence;
 use crate::service::maintenance::certificates::step_ca;
 use crate::service::maintenance::disk;
 use crate::service::observations::logins;
@@ -19,7 +18,6 @@ pub fn start(app: &Arc<App>) -> Vec<JoinHandle<()>> {
         spawn(logins::run_flusher(app.clone())),
         spawn(step_ca::run_refresh(app.clone())),
         spawn(app_maps::run(app.clone())),
-        spawn(presence::report(app.clone())),
         spawn(failover::run_failover(app.clone())),
         spawn(disk::watch(app.clone())),
         spawn(subjects::run(app.clone())),

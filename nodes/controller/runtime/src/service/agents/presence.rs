@@ -23,7 +23,7 @@ use cvlan_core::{Command, Meta, State};
 use cvlan_proto::v1;
 use cvlan_raft::{Head, Status};
 use futures_util::{StreamExt, stream};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
@@ -42,9 +42,37 @@ const IN_FLIGHT_MAX: usize = 64;
 const SWEEP_INTERVAL: Duration = Duration::from_secs(30);
 /// Interval for checking the other members.
 const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// An agent notices a lost controller with its next heartbeat, within 30 s, and retries within 10 s.
+const RECONNECT_GRACE: Duration = Duration::from_secs(45);
+
+/// The time in which active routers stay online without a stream, because this member has ended their streams itself.
+/// A route would otherwise move to whichever router reconnects first.
+struct Grace {
+    length: Duration,
+    since: Instant,
+    /// The nodes that have had a stream since then. Losing that stream is the node's own failure.
+    returned: BTreeSet<NodeId>,
+}
+
+impl Grace {
+    fn start(length: Duration) -> Self {
+        Self { length, since: Instant::now(), returned: BTreeSet::new() }
+    }
+
+    /// Returns how much longer the end of the node's session must stay out of the log.
+    fn remaining(&mut self, state: &State, node: NodeId, is_connected: bool) -> Option<Duration> {
+        let remaining = self.length.checked_sub(self.since.elapsed())?;
+        if is_connected {
+            self.returned.insert(node);
+        }
+        let is_router = state.node_find(node)?.0.routes_via(node).any(|(_, is_active)| is_active);
+        (is_router && !self.returned.contains(&node)).then_some(remaining)
+    }
+}
 
 /// Reconciles the log with this member's streams. Runs until dropped.
-pub async fn report(app: Arc<App>) {
+pub async fn report(app: Arc<App>, expiry: Duration) {
+    let mut grace = Grace::start(expiry.min(RECONNECT_GRACE));
     let (mut swept, mut delay): (Option<Instant>, Duration) = (None, BATCH_DELAY);
     loop {
         if swept.is_none_or(|at| at.elapsed() >= SWEEP_INTERVAL) {
@@ -59,8 +87,12 @@ pub async fn report(app: Arc<App>) {
         let _ = timeout(SWEEP_INTERVAL, app.streams.dirty.notified()).await;
         sleep(delay).await;
         let nodes = app.streams.take_dirty(ROUND_NODES_MAX);
+        // A member that is stopping or stalled sends its agents away.
+        if *app.lifecycle.draining.borrow() || app.lifecycle.redirects.borrow().is_some() {
+            grace = Grace::start(grace.length);
+        }
         let started = Instant::now();
-        let pending = reconcile(&app, &nodes).await;
+        let pending = reconcile(&app, &nodes, &mut grace).await;
         delay = match pending.is_empty() {
             true => started.elapsed().clamp(BATCH_DELAY, BATCH_DELAY_MAX),
             false => (delay * 2).min(BATCH_DELAY_MAX),
@@ -72,7 +104,7 @@ pub async fn report(app: Arc<App>) {
 }
 
 /// Reports pending changes of these nodes. Returns the nodes whose report may have failed.
-async fn reconcile(app: &App, nodes: &[NodeId]) -> Vec<NodeId> {
+async fn reconcile(app: &App, nodes: &[NodeId], grace: &mut Grace) -> Vec<NodeId> {
     let head = app.log.head();
     let mut all: BTreeMap<TenantId, Vec<Transition>> = BTreeMap::new();
     let mut faulty: BTreeMap<TenantId, Vec<v1::NodeFaults>> = BTreeMap::new();
@@ -88,6 +120,10 @@ async fn reconcile(app: &App, nodes: &[NodeId]) -> Vec<NodeId> {
             ssh_states.entry(tenant).or_default().push(changed);
         }
         let open = app.streams.session(*node);
+        if let Some(remaining) = grace.remaining(&head.state, *node, open.is_some()) {
+            retry_after(app, *node, remaining);
+            continue;
+        }
         match pending_transition(&head.state, app.member, *node, open) {
             Some((tenant, transition)) => all.entry(tenant).or_default().push(transition),
             None if open.is_some() && other_member(app, &head.state, *node).is_some() => {
