@@ -29,6 +29,7 @@ mod real_hosts;
 mod routes;
 mod rules;
 mod udp_relay;
+mod unwritable_disk;
 mod user_control;
 mod userspace;
 mod web_page;

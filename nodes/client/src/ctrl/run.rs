@@ -458,6 +458,7 @@ async fn sync_until_removed(
     };
     let sources = StatusSources { controller: &controller, shared: &shared };
     let status = || -> Result<Status> {
+        shared.store.borrow_mut().write_back_if_due();
         let mut status = status::from_store(&shared.store.borrow())?;
         status.add_live_state(&shared.live.borrow());
         status.renewal_refusal = controller.renewal_refusal();

@@ -306,7 +306,17 @@ pub fn from_store(store: &Store) -> Result<Status, StoreError> {
     let life = identity.as_ref().and_then(|identity| tls::validity_period(&identity.certificate));
     let until =
         life.and_then(|life| serde_json::to_value(Timestamp { seconds: life.end, nanos: 0 }).ok());
+    let unsaved = store.unwritable_cause().map(|cause| Warning {
+        code: "state_unsaved".to_owned(),
+        detail: format!(
+            "cvlan-ctrl cannot save its state ({cause}), and runs from memory; make the disk \
+             writable. After a restart before then, older peers and rules apply until a controller \
+             is reached"
+        ),
+        ..Warning::default()
+    });
     Ok(Status {
+        warnings: Vec::from_iter(unsaved),
         ssh: identity.as_ref().is_some_and(|it| crate::ssh::consent::read() == Some(it.node_id)),
         node_id: identity.map(|identity| identity.node_id.to_string()).unwrap_or_default(),
         certificate_until: until

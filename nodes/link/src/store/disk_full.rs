@@ -1,16 +1,19 @@
-//! Falls back to an in-memory database while the disk is full or failing, so that peer deletions
+//! Falls back to an in-memory database while the disk is full, read-only or failing, so that peer deletions
 //! still take effect.
 //!
 //! ```text
-//!  change ─► the disk is full ─────► copy in memory, which takes this change and the next ones
-//!                                      └─ every 10 s, with a change ─► whole copy back to the disk
+//!  start, change ─► the disk is not writable ─► copy in memory, which takes this change and the next ones
+//!                                                └─ every 10 s, with a change ─► whole copy back to the disk
 //! ```
 //! After a restart in that state, the agent starts from the disk's copy, and a controller sends the
 //! changes since then.
 
-use super::{Store, StoreError, write_unsaved};
+use super::{FILE, Store, StoreError, connect, connect_with, connect_writer, write_unsaved};
 use rusqlite::backup::{Backup, StepResult};
-use rusqlite::{Connection, ErrorCode, Transaction};
+use rusqlite::config::DbConfig;
+use rusqlite::{Connection, ErrorCode, OpenFlags, Transaction, ffi};
+use rustix::fs::{Access, AtFlags, CWD, accessat, statvfs};
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 /// Interval between attempts to write back to disk.
@@ -18,7 +21,9 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The stale on-disk database, while the current state is in memory.
 pub(super) struct StaleDisk {
-    disk: Connection,
+    /// `None` if it could not be opened for writing.
+    disk: Option<Connection>,
+    cause: String,
     last_attempt: Instant,
 }
 
@@ -46,26 +51,43 @@ impl Store {
         change: impl Fn(&Transaction<'_>) -> rusqlite::Result<()>,
     ) -> Result<(), StoreError> {
         match transact(&mut self.sql, &change) {
-            Err(error) if self.behind.is_none() && is_disk_full(&error) => {
-                tracing::error!(
-                    "state.db: {error}; keeping changes in memory until the disk is writable"
-                );
+            Err(error) if self.behind.is_none() && is_unwritable(&error) => {
                 let memory = copy_to_memory(&self.sql)?;
                 let disk = std::mem::replace(&mut self.sql, memory);
-                self.behind = Some(StaleDisk { disk, last_attempt: Instant::now() });
+                self.fall_behind(Some(disk), &error);
                 Ok(transact(&mut self.sql, &change)?)
             }
             Err(error) => Err(error.into()),
             Ok(()) => {
-                if self
-                    .behind
-                    .as_ref()
-                    .is_some_and(|behind| behind.last_attempt.elapsed() >= RETRY_INTERVAL)
-                {
-                    self.write_back();
-                }
+                self.write_back_if_due();
                 Ok(())
             }
+        }
+    }
+
+    pub(super) fn fall_behind(&mut self, disk: Option<Connection>, error: &rusqlite::Error) {
+        // SQLite's errors do not name the cause.
+        let cause = match accessat(CWD, &self.dir, Access::WRITE_OK, AtFlags::EACCESS) {
+            Err(errno) => errno.to_string(),
+            Ok(()) if statvfs(&self.dir).is_ok_and(|it| it.f_bavail == 0) => {
+                "the disk is full".to_owned()
+            }
+            Ok(()) => error.to_string(),
+        };
+        let cause = format!("{}: {cause}", self.dir.display());
+        tracing::error!("{cause}; keeping changes in memory until the disk is writable");
+        self.behind = Some(StaleDisk { disk, cause, last_attempt: Instant::now() });
+    }
+
+    /// Returns why the latest state is only in memory; `None` if it is on disk.
+    pub fn unwritable_cause(&self) -> Option<&str> {
+        self.behind.as_ref().map(|behind| behind.cause.as_str())
+    }
+
+    /// Tries to return to the disk, unless the last attempt was recent.
+    pub fn write_back_if_due(&mut self) {
+        if self.behind.as_ref().is_some_and(|it| it.last_attempt.elapsed() >= RETRY_INTERVAL) {
+            self.write_back();
         }
     }
 
@@ -73,19 +95,24 @@ impl Store {
     pub(super) fn on_disk(&mut self) -> Result<&mut Connection, StoreError> {
         self.save_unsaved()?;
         self.write_back();
-        if self.behind.is_none() { Ok(&mut self.sql) } else { Err(StoreError::DiskFull) }
+        match &self.behind {
+            Some(behind) => Err(StoreError::Unwritable(behind.cause.clone())),
+            None => Ok(&mut self.sql),
+        }
     }
 
-    /// Copies the state back to disk, if there is enough free space.
+    /// Copies the state back to disk, if that is writable.
     fn write_back(&mut self) {
         let Some(mut behind) = self.behind.take() else { return };
-        match copy(&self.sql, &mut behind.disk) {
-            Ok(()) => {
+        let disk = behind.disk.take().map_or_else(|| connect_writer(&self.dir), Ok);
+        let copied = disk.and_then(|disk| copy(&self.sql, behind.disk.insert(disk)));
+        match copied.map(|()| behind.disk.take()) {
+            Ok(Some(disk)) => {
                 tracing::info!("state.db: the disk is writable again");
-                self.sql = behind.disk;
+                self.sql = disk;
             }
-            Err(error) => {
-                tracing::debug!("state.db: the disk is still not writable: {error}");
+            failed => {
+                tracing::debug!(error = ?failed.err(), "state.db: the disk is still not writable");
                 self.behind = Some(StaleDisk { last_attempt: Instant::now(), ..behind });
             }
         }
@@ -101,10 +128,34 @@ fn transact(
     tx.commit()
 }
 
-fn is_disk_full(error: &rusqlite::Error) -> bool {
+pub(super) fn is_unwritable(error: &rusqlite::Error) -> bool {
     // An exceeded quota is reported as a failed write.
-    let codes = [ErrorCode::DiskFull, ErrorCode::SystemIoFailure];
-    error.sqlite_error_code().is_some_and(|code| codes.contains(&code))
+    let codes = [
+        ErrorCode::DiskFull,
+        ErrorCode::SystemIoFailure,
+        ErrorCode::ReadOnly,
+        ErrorCode::CannotOpen,
+    ];
+    // A database whose journal awaits a rollback is inconsistent, so it must not be copied.
+    error.sqlite_error().is_some_and(|error| {
+        codes.contains(&error.code) && error.extended_code != ffi::SQLITE_READONLY_ROLLBACK
+    })
+}
+
+/// Copies the database into memory without writing to its directory.
+pub(super) fn load_unwritable(dir: &Path) -> rusqlite::Result<Connection> {
+    match connect(dir).and_then(|disk| copy_to_memory(&disk)) {
+        Err(error) if is_unwritable(&error) => {}
+        loaded => return loaded,
+    }
+    // SQLite cannot create the WAL or its index. `immutable` needs neither, but would miss the changes in an existing
+    // WAL. An exclusive connection keeps the index in memory, and `unix-none` skips the lock that needs write access.
+    let has_wal = dir.join(format!("{FILE}-wal")).exists();
+    let parameters = if has_wal { "vfs=unix-none" } else { "immutable=1" };
+    let disk = connect_with(dir, OpenFlags::SQLITE_OPEN_READ_ONLY, parameters)?;
+    disk.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true)?;
+    disk.pragma_update(None, "locking_mode", "exclusive")?;
+    copy_to_memory(&disk)
 }
 
 fn copy_to_memory(from: &Connection) -> rusqlite::Result<Connection> {
@@ -166,7 +217,7 @@ mod tests {
         let reader = Store::open_read_only(dir.path()).unwrap().unwrap();
         assert_eq!((names(&reader).len(), reader.position().unwrap().checkpoint), (9, Some(cp(5))));
 
-        let disk = &store.behind.as_ref().unwrap().disk;
+        let disk = store.behind.as_ref().unwrap().disk.as_ref().unwrap();
         disk.pragma_update(None, "max_page_count", 1_000_000).unwrap();
         store.set_urls(&[]).unwrap();
         assert_eq!(reader.position().unwrap().checkpoint, Some(cp(5)), "it is not tried each time");

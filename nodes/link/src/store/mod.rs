@@ -1,7 +1,6 @@
 //! The agent's local state: the SQLite database `state.db` in its state directory.
 //!
-//! If the disk fills up, a running agent continues in memory; see `disk_full.rs`. It does not start
-//! without free space.
+//! If the disk is full or read-only, an enrolled agent runs from memory; see `disk_full.rs`.
 //!
 //! It holds one identity row, the controller URLs, the network map and its sync position. Map and
 //! position change in one durable transaction, so a crash leaves either the old pair or the new
@@ -23,7 +22,7 @@ mod revoked;
 mod statements;
 mod unsaved;
 
-use crate::store::disk_full::StaleDisk;
+use crate::store::disk_full::{StaleDisk, is_unwritable, load_unwritable};
 use crate::store::unsaved::Unsaved;
 use crate::sync::Effect;
 use crate::{PEERS_MAX, URLS_MAX};
@@ -31,7 +30,7 @@ use cvlan_base::id::Checkpoint;
 use cvlan_base::released_text::HAS_LEFT;
 use cvlan_proto::Message;
 use cvlan_proto::v1;
-use rusqlite::{Connection, OpenFlags, OptionalExtension, Row, Transaction, params};
+use rusqlite::{Connection, MAIN_DB, OpenFlags, OptionalExtension, Row, Transaction, ffi, params};
 use rustix::fs::OFlags;
 use rustix::fs::{FlockOperation, flock, statfs};
 use std::cell::Cell;
@@ -39,7 +38,7 @@ use std::fs::{DirBuilder, File, OpenOptions};
 use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::sync::watch;
 use uuid::Uuid;
@@ -110,12 +109,12 @@ pub enum StoreError {
          it, or a newer one"
     )]
     Format(i64),
-    /// The disk is full, and the latest state is only in memory.
+    /// The disk is not writable for this reason, and the latest state is only in memory.
     #[error(
-        "the disk that holds state.db is full, and this change must be stored; free some space \
+        "state.db is not writable ({0}), and this change must be stored; make the disk writable \
          and try again"
     )]
-    DiskFull,
+    Unwritable(String),
     /// The content is invalid.
     #[error("state.db is corrupt: {0}")]
     Corrupt(&'static str),
@@ -129,7 +128,7 @@ impl StoreError {
             StoreError::Sqlite(_) => "state_sqlite",
             StoreError::Locked(_) => "state_locked",
             StoreError::Format(_) => "state_format",
-            StoreError::DiskFull => "state_no_room",
+            StoreError::Unwritable(_) => "state_no_room",
             StoreError::Corrupt(_) => "state_damaged",
         }
     }
@@ -201,8 +200,9 @@ fn journal_mode(kind: u64) -> &'static str {
 
 /// The open database.
 pub struct Store {
-    /// The latest state: on disk, or in memory while the disk is full.
+    /// The latest state: on disk, or in memory while the disk is not writable.
     sql: Connection,
+    dir: PathBuf,
     behind: Option<StaleDisk>,
     unsaved: Option<Unsaved>,
     learns: bool,
@@ -217,15 +217,35 @@ impl Store {
     pub fn open(dir: &Path) -> Result<Self, StoreError> {
         let lock = lock_dir(dir)?;
         drop(open_private(&dir.join(FILE))?);
-        let mut sql = connect(dir)?;
-        sql.busy_timeout(BUSY_TIMEOUT)?;
-        let kind = statfs(dir).map_or(0, |found| found.f_type);
-        sql.pragma_update(None, "journal_mode", journal_mode(kind as u64))?;
-        sql.pragma_update(None, "synchronous", "full")?;
-        sql.pragma_update(None, "cache_size", -256)?;
-        sql.pragma_update(None, "journal_size_limit", 1 << 20)?;
-        // The WAL is reused instead of growing, so peers can still be deleted on a full disk.
-        sql.pragma_update(None, "wal_autocheckpoint", 1)?;
+        let on_disk =
+            connect_writer(dir).map_err(StoreError::from).and_then(|sql| Self::prepare(dir, sql));
+        let mut store = match on_disk {
+            Err(StoreError::Sqlite(error)) if is_unwritable(&error) => {
+                let mut store = Self::prepare(dir, load_unwritable(dir)?)?;
+                store.fall_behind(None, &error);
+                store
+            }
+            store => store?,
+        };
+        store._lock = Some(lock);
+        Ok(store)
+    }
+
+    fn new(dir: &Path, sql: Connection) -> Self {
+        Self {
+            sql,
+            dir: dir.to_owned(),
+            behind: None,
+            unsaved: None,
+            learns: false,
+            lacks_vouch_flags: Cell::default(),
+            authorities_changed: watch::Sender::default(),
+            _lock: None,
+        }
+    }
+
+    /// Adds the tables that the database lacks.
+    fn prepare(dir: &Path, mut sql: Connection) -> Result<Self, StoreError> {
         match sql.pragma_query_value(None, "user_version", |row| row.get(0))? {
             0 => {
                 let tx = sql.transaction()?;
@@ -245,17 +265,8 @@ impl Store {
         removal::prepare(&sql)?;
         let learns = features::needs_resync(&sql)?;
         names::prepare(&sql)?;
-        let authorities_changed = watch::Sender::default();
-        let mut store = Self {
-            sql,
-            behind: None,
-            unsaved: None,
-            learns,
-            lacks_vouch_flags: Cell::default(),
-            authorities_changed,
-            _lock: Some(lock),
-        };
-        // An upgraded agent has to start on a full disk too.
+        let mut store = Self::new(dir, sql);
+        store.learns = learns;
         store.change(revoked::prepare)?;
         Ok(store)
     }
@@ -271,23 +282,17 @@ impl Store {
         }
         // Reading a WAL requires its shared-memory file, which a read-only connection cannot
         // create.
-        let sql = connect(dir)?;
-        sql.busy_timeout(BUSY_TIMEOUT)?;
-        sql.pragma_update(None, "query_only", true)?;
-        match sql.pragma_query_value(None, "user_version", |row| row.get(0))? {
+        let read_format = |sql: Connection| {
+            sql.pragma_update(None, "query_only", true)?;
+            Ok((sql.pragma_query_value(None, "user_version", |row| row.get(0))?, sql))
+        };
+        let (format, sql) = match connect(dir).and_then(read_format) {
+            Err(error) if is_unwritable(&error) => read_format(load_unwritable(dir)?)?,
+            read => read?,
+        };
+        match format {
             0 => Ok(None),
-            FORMAT => {
-                let authorities_changed = watch::Sender::default();
-                Ok(Some(Self {
-                    sql,
-                    behind: None,
-                    unsaved: None,
-                    learns: false,
-                    lacks_vouch_flags: Cell::default(),
-                    authorities_changed,
-                    _lock: None,
-                }))
-            }
+            FORMAT => Ok(Some(Self::new(dir, sql))),
             other => Err(StoreError::Format(other)),
         }
     }
@@ -588,11 +593,41 @@ fn is_foreign(dir: &Path) -> bool {
 
 /// Opens an existing database.
 fn connect(dir: &Path) -> rusqlite::Result<Connection> {
-    let mut flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
+    connect_with(dir, OpenFlags::SQLITE_OPEN_READ_WRITE, "")
+}
+
+/// `parameters` is the query of an SQLite URI.
+fn connect_with(
+    dir: &Path,
+    mut flags: OpenFlags,
+    parameters: &str,
+) -> rusqlite::Result<Connection> {
+    flags |= OpenFlags::SQLITE_OPEN_NO_MUTEX | OpenFlags::SQLITE_OPEN_URI;
     flags.set(OpenFlags::SQLITE_OPEN_NOFOLLOW, is_foreign(dir));
     // That flag also refuses links in the path of the directory.
-    let dir = dir.canonicalize().unwrap_or_else(|_| dir.to_owned());
-    Connection::open_with_flags(dir.join(FILE), flags)
+    let path = dir.canonicalize().unwrap_or_else(|_| dir.to_owned()).join(FILE);
+    let escaped = path.as_os_str().as_encoded_bytes().iter().map(|byte| format!("%{byte:02x}"));
+    let uri = format!("file:{}?{parameters}", String::from_iter(escaped));
+    let sql = Connection::open_with_flags(uri, flags)?;
+    sql.busy_timeout(BUSY_TIMEOUT)?;
+    Ok(sql)
+}
+
+/// Opens an existing database with a daemon's settings.
+fn connect_writer(dir: &Path) -> rusqlite::Result<Connection> {
+    let sql = connect(dir)?;
+    // SQLite silently falls back to reading.
+    if sql.is_readonly(MAIN_DB)? {
+        return Err(rusqlite::Error::SqliteFailure(ffi::Error::new(ffi::SQLITE_READONLY), None));
+    }
+    let kind = statfs(dir).map_or(0, |found| found.f_type);
+    sql.pragma_update(None, "journal_mode", journal_mode(kind as u64))?;
+    sql.pragma_update(None, "synchronous", "full")?;
+    sql.pragma_update(None, "cache_size", -256)?;
+    sql.pragma_update(None, "journal_size_limit", 1 << 20)?;
+    // The WAL is reused instead of growing, so peers can still be deleted on a full disk.
+    sql.pragma_update(None, "wal_autocheckpoint", 1)?;
+    Ok(sql)
 }
 
 fn open_private(path: &Path) -> Result<File, StoreError> {
@@ -603,7 +638,9 @@ fn open_private(path: &Path) -> Result<File, StoreError> {
     let opened = options.create(true).truncate(false).write(true).mode(0o600).open(path);
     // Keep the tunnel working on a machine whose disk has become read-only.
     let opened = opened.or_else(|error| match error.kind() {
-        ErrorKind::ReadOnlyFilesystem => File::open(path),
+        ErrorKind::ReadOnlyFilesystem | ErrorKind::PermissionDenied => {
+            options.create(false).write(false).read(true).open(path).map_err(|_| error)
+        }
         _ => Err(error),
     });
     opened.map_err(|source| StoreError::Io { path: path.display().to_string(), source })
