@@ -950,6 +950,42 @@ fn subnet_router_reports_forwarding_faults() {
     assert!(!has_fault("network_silent"), "a packet came back");
 }
 
+/// ```text
+///   a ── veth ── b: the router ── lan ── 192.168.7.9: the next hop, with 192.168.8.9 and 203.0.113.9
+/// ```
+#[test]
+fn a_default_route_in_another_table_counts_if_forwarded_packets_use_it() {
+    if !tool("nft", &["--version"]) {
+        return skip("nft is missing (apt-get install nftables)");
+    }
+    let Some((a, b, daemon_a, daemon_b)) = connected() else { return };
+    let (lan, networks) = (Lan::new(&b.netns), ["0.0.0.0/0", "192.168.8.0/24"]);
+    lan.join("192.168.7.1/24");
+    lan.others(&["192.168.7.9/24", "192.168.8.9/32", "203.0.113.9/32"]);
+    let change = |command: &str| ip(&format!("-n {} {command}", b.netns.0));
+    change("route add default via 192.168.7.9 table 100");
+    change("rule add priority 100 from 192.168.7.1 table 100");
+    let peer_a = a.peer(daemon_a.public_key(), &["192.0.2.1:51820"]);
+    let peer_b = b.peer(daemon_b.public_key(), &["192.0.2.2:51820"]);
+    daemon_a.apply_config(routed(&a, &peer_b, (&networks, &[]), true));
+    daemon_b.apply_config(routed(&b, &peer_a, (&[], &networks), false));
+    let wait_for_faults = |count: usize| {
+        until_blocking("the router has checked its routes", || {
+            let mut warnings = daemon_b.status().warnings;
+            warnings.retain(|warning| warning.code == "network_unreachable");
+            if warnings.len() == count { Ok(()) } else { Err(format!("{warnings:?}")) }
+        });
+    };
+    wait_for_faults(2);
+
+    change("rule add priority 30000 iif cvlan0 table 100");
+    wait_for_faults(0);
+    a.netns.wait_until_reachable("203.0.113.9");
+    a.netns.wait_until_reachable("192.168.8.9");
+    change("route replace unreachable default table 100");
+    wait_for_faults(2);
+}
+
 #[test]
 fn router_and_name_server_inside_cvlan_range_stay_reachable() {
     let Some((a, b)) = machines() else { return };

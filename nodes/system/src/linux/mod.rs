@@ -21,6 +21,7 @@ mod neighbours;
 mod netlink;
 mod nft;
 mod nft_watch;
+mod policy_routes;
 mod raw_netlink;
 mod reply_rules;
 pub mod resolved;
@@ -59,6 +60,7 @@ pub use nft::{FilterError, FilterTable, find_closed_firewall};
 pub use nft_watch::{RuleLoss, TableWatch};
 pub use reply_rules::allow_blocked_replies;
 pub(crate) use route_feed::{FeedRoute, RouteFeed};
+pub use policy_routes::policy_egress;
 pub use routing::{
     DeviceRouting, MARK, block_routes, has_tunnel_routes, purge_rules, release_rules,
 };

@@ -56,7 +56,9 @@ impl Forwarder {
         }
         let rules = self.filter.foreign_rules().await.ok();
         for mut lost in std::mem::take(&mut self.lost_networks) {
-            let single = Forwarding { networks: vec![lost.forwarded], ..Forwarding::default() };
+            let addresses = self.previous.addresses.clone();
+            let single =
+                Forwarding { addresses, networks: vec![lost.forwarded], ..Forwarding::default() };
             let mut reasons = Vec::new();
             self.interfaces(&single, &mut reasons);
             reasons.extend(check_ipv6_forwarding(&single));

@@ -25,7 +25,7 @@ use counter_request::CounterReadings;
 use cvlan_link::local::Warning;
 use cvlan_link::networks::is_internet;
 use cvlan_system::interfaces::{
-    Interfaces, has_carrier, has_default_route, interface_exists, packets_of,
+    Interfaces, has_carrier, has_default_route, interface_exists, packets_of, policy_egress,
 };
 use cvlan_system::network_watch::{NetworkWatch, Watch};
 use cvlan_system::packet_filter::{
@@ -393,13 +393,21 @@ impl Forwarder {
         let machine = Interfaces::read().unwrap_or_default();
         let mut interfaces = BTreeSet::new();
         for Forwarded { network, .. } in &desired.networks {
-            let towards = machine.egress_interfaces(network, &self.ifname);
+            let mut towards = machine.egress_interfaces(network, &self.ifname);
+            let mut lacks_default =
+                is_internet(network) && !has_default_route(network.addr().is_ipv6(), &self.ifname);
+            if lacks_default || towards.is_empty() {
+                let by_policy =
+                    policy_egress(network, &self.ifname, &desired.addresses).unwrap_or_default();
+                lacks_default &= by_policy.is_empty();
+                towards.extend(by_policy);
+            }
             let is_on = machine.is_connected_to(network, &self.ifname);
             let was_on = match is_on {
                 true => !self.attached.insert(*network),
                 false => self.attached.contains(network),
             };
-            if is_internet(network) && !has_default_route(network.addr().is_ipv6(), &self.ifname) {
+            if lacks_default {
                 let detail = format!(
                     "the exit node has no default route for {network}; check `ip route` on the \
                      exit node"
