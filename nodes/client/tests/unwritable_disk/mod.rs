@@ -61,7 +61,9 @@ fn check(is_clean: bool, break_disk: fn(&Disk), cause: &str) {
 
     machine.daemons.clear();
     if is_clean {
-        drop(until_blocking("the lock is free", || Store::open(&ctrl_disk.0)));
+        drop(until_blocking("the lock is free", || {
+            Store::open(&ctrl_disk.0).map_err(|error| error.to_string())
+        }));
     }
     [&ctrl_disk, &cvland_disk].into_iter().for_each(break_disk);
     let wait_for_status = |machine: &Machine<'_>, part: &str, is_shown: bool| {
