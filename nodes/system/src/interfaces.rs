@@ -160,12 +160,10 @@ impl Interfaces {
         names
     }
 
-    /// The interface on whose link this host is, with this machine's address there and its IPv4 addresses.
-    pub fn link_of(&self, host: IpAddr) -> Option<(&str, Vec<IpNet>)> {
-        let links = || self.reachable("").filter(|found| found.kind != InterfaceKind::Tunnel);
-        let link = links().find(|found| found.net.contains(&host))?;
-        let ipv4 = links().filter(|it| it.interface == link.interface && it.net.addr().is_ipv4());
-        Some((&link.interface, ipv4.chain([link]).map(|found| found.net).collect()))
+    /// The interface on whose link this host is, with this machine's address there.
+    pub fn link_of(&self, host: IpAddr) -> Option<(&str, IpNet)> {
+        let mut links = self.reachable("").filter(|found| found.kind != InterfaceKind::Tunnel);
+        links.find(|found| found.net.contains(&host)).map(|it| (it.interface.as_str(), it.net))
     }
 
     /// The networks of this host's containers and virtual machines, each with its interface.

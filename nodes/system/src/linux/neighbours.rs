@@ -2,6 +2,7 @@
 
 use super::interfaces::interface_index;
 use super::netlink::{Netlink, family};
+use ipnet::IpNet;
 use netlink_packet_core::{NLM_F_CREATE, NLM_F_REPLACE};
 use netlink_packet_route::RouteNetlinkMessage as Message;
 use netlink_packet_route::neighbour::{
@@ -38,16 +39,25 @@ pub fn resolve_neighbour(interface: &str, host: IpAddr, age_max: Duration) -> Op
     None
 }
 
-/// Asks the known neighbours on this interface and these `others` now, and returns those that answer.
-pub async fn confirm_neighbours(interface: &str, others: BTreeSet<IpAddr>) -> BTreeSet<IpAddr> {
+/// Asks the known neighbours in this network and these `others` now, and returns those that answer.
+pub async fn confirm_neighbours(
+    interface: &str,
+    network: IpNet,
+    others: BTreeSet<IpAddr>,
+) -> BTreeSet<IpAddr> {
     let (Ok(netlink), Some(index)) = (Netlink::open(), interface_index(interface)) else {
         return BTreeSet::new();
     };
     let entries = read_entries(&netlink, index);
     let is_resolved =
         |entry: &NeighbourMessage| entry.attributes.iter().any(|it| mac_text(it).is_some());
-    let known = entries.iter().filter(|(_, entry)| is_resolved(entry)).map(|(host, _)| *host);
-    let asked = Vec::from_iter(known.chain(others).take(ASKED_MAX));
+    // An IPv6 router is known by its link-local address.
+    let is_member = |host: &IpAddr, entry: &NeighbourMessage| {
+        network.contains(host)
+            || network.addr().is_ipv6() && entry.header.flags.contains(NeighbourFlags::Router)
+    };
+    let known = entries.iter().filter(|(host, entry)| is_resolved(entry) && is_member(host, entry));
+    let asked = Vec::from_iter(known.map(|(host, _)| *host).chain(others).take(ASKED_MAX));
     for host in &asked {
         match entries.get(host) {
             Some(entry) if is_static(entry) => {}
@@ -55,6 +65,7 @@ pub async fn confirm_neighbours(interface: &str, others: BTreeSet<IpAddr>) -> BT
             Some(entry) if is_resolved(entry) => {
                 let mut request = request(index, *host);
                 request.header.state = NeighbourState::Probe;
+                request.header.flags = entry.header.flags & NeighbourFlags::Router;
                 let _ = netlink.change(Message::NewNeighbour(request), NLM_F_REPLACE);
             }
             _ => start_resolution(&netlink, index, *host),

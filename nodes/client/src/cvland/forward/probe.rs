@@ -25,6 +25,8 @@ use tokio::time::timeout;
 
 /// Maximum number of probed hosts of each kind.
 const HOSTS_MAX: usize = 8;
+/// A search covers the link's first 256 addresses, and as many around a silent host.
+const SEARCHED_BITS: u8 = 8;
 /// Any port will do, because a reset is an answer too. Gateways often accept this one.
 const PROBE_PORT: u16 = 80;
 /// It allows for one retransmission.
@@ -79,14 +81,17 @@ impl Suspect {
 
     /// The hosts that answer on the silent hosts' link. Only if no known one does, it searches the link's addresses.
     async fn find_neighbours(&self, machine: &Interfaces) -> BTreeSet<IpAddr> {
-        let link = self.silent.iter().find_map(|host| machine.link_of(*host));
-        let Some((interface, own)) = link else { return BTreeSet::new() };
-        let known = confirm_neighbours(interface, BTreeSet::new()).await;
+        let link = self.silent.iter().find_map(|host| Some((*host, machine.link_of(*host)?)));
+        let Some((host, (interface, own))) = link else { return BTreeSet::new() };
+        let known = confirm_neighbours(interface, own, BTreeSet::new()).await;
         if known.iter().any(|host| !self.silent.contains(host)) {
             return known;
         }
-        let nearby = own.iter().flat_map(|own| block(own.addr(), own).hosts().take(256));
-        confirm_neighbours(interface, nearby.filter(|it| !machine.has_address(*it)).collect()).await
+        let length = own.prefix_len().max(own.max_prefix_len() - SEARCHED_BITS);
+        let blocks = [own.network(), host].map(|address| IpNet::new(address, length));
+        let nearby = blocks.into_iter().flatten().flat_map(|block| block.hosts());
+        confirm_neighbours(interface, own, nearby.filter(|it| !machine.has_address(*it)).collect())
+            .await
     }
 
     /// Servers in the subnet that have answered a forwarded connection.
