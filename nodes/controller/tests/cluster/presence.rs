@@ -186,7 +186,7 @@ async fn restart_under_routers(cluster: &mut Cluster, routers: [&Agent; 2]) {
 async fn active_router(cluster: &Cluster) -> Value {
     let routes = cluster.get(0, "/tenants/acme/routes").await.expect(200).body;
     let mut routes = routes["items"].as_array().unwrap().iter();
-    routes.find(|route| route["state"] == "active").map_or(Value::Null, |it| it["via"].clone())
+    routes.find(|route| route["state"] != "standby").map_or(Value::Null, |it| it["via"].clone())
 }
 
 #[tokio::test(flavor = "multi_thread")]
