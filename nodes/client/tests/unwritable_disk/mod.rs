@@ -23,6 +23,12 @@ impl Disk {
         wait_for("the disk is remounted", || tool("mount", &args));
     }
 
+    /// Only the file system becomes read-only. A daemon's mount namespace would keep the flag of the mount point.
+    fn protect(&self) {
+        self.remount("ro");
+        self.remount("bind,rw");
+    }
+
     fn fill(&self) {
         std::fs::write(self.0.join("filler"), vec![1; 2 << 20]).unwrap_err();
     }
@@ -94,14 +100,14 @@ fn check(is_clean: bool, break_disk: fn(&Disk), cause: &str) {
 
 #[test]
 fn a_revocation_arrives_on_a_read_only_disk() {
-    check(true, |disk| disk.remount("ro"), "Read-only file system");
+    check(true, Disk::protect, "Read-only file system");
 }
 
 #[test]
 fn a_revocation_arrives_on_a_read_only_disk_after_a_crash() {
     let break_disk = |disk: &Disk| {
         let _ = std::fs::remove_file(disk.0.join("state.db-shm"));
-        disk.remount("ro");
+        disk.protect();
     };
     check(false, break_disk, "Read-only file system");
 }
