@@ -93,8 +93,9 @@ pub async fn agents<const N: usize>(cluster: &mut Cluster, names: [&str; N]) -> 
 /// All presence transitions in the log, in order.
 async fn transitions(cluster: &Cluster, at: usize) -> Vec<Value> {
     let events = cluster.get(at, "/log/events?noun=presence").await.expect(200).body;
-    let of =
-        |event: &Value| event["presence"]["changed"]["transitions"].as_array().unwrap().clone();
+    let of = |event: &Value| {
+        event["presence"]["changed"]["transitions"].as_array().cloned().unwrap_or_default()
+    };
     events["items"].as_array().unwrap().iter().flat_map(of).collect()
 }
 
