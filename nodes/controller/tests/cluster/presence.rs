@@ -1,6 +1,7 @@
 //! Tests the presence reported by every member while agents move and members are lost.
 
 use crate::common::Cluster;
+use cvlan_core::sync::SUPPORTED_FEATURES;
 use cvlan_testkit::{AgentListener, Machine, Sync, until};
 use rustix::process::Signal;
 use serde_json::{Value, json};
@@ -42,6 +43,13 @@ impl Agent {
         let listener = Listener::of(cluster, at);
         until("the agent connects", async || self.machine.sync(&listener, &self.certificate).await)
             .await
+    }
+
+    /// Connects to the first member. An agent that lists no features has a fault once it has a route.
+    async fn connect_router(&self, cluster: &Cluster) -> Sync {
+        let mut stream = self.open(cluster, 0).await;
+        stream.hello_with_features(&self.checkpoint, &SUPPORTED_FEATURES).await;
+        stream
     }
 
     async fn connect_to(&self, listener: &Listener) -> Sync {
@@ -174,7 +182,8 @@ async fn a_restart_and_a_removal_end_sessions_at_once() {
 
 /// Routes a subnet through both machines, and restarts their controller while the first is active.
 async fn restart_under_routers(cluster: &mut Cluster, routers: [&Agent; 2]) {
-    let _streams = (routers[0].connect(cluster, 0).await, routers[1].connect(cluster, 0).await);
+    let _streams =
+        (routers[0].connect_router(cluster).await, routers[1].connect_router(cluster).await);
     for via in ["nas", "spare"] {
         let route = json!({"prefix": "192.168.1.0/24", "via": via});
         cluster.post(0, "/tenants/acme/routes", route).await.expect(201);
@@ -196,13 +205,13 @@ async fn a_route_waits_for_its_router_after_a_controller_restarts() {
     let [nas, spare] = agents(&mut cluster, ["nas", "spare"]).await;
     restart_under_routers(&mut cluster, [&nas, &spare]).await;
     cluster.until_online(&[], &["spare"]).await;
-    let _spare = spare.connect(&cluster, 0).await;
+    let _spare = spare.connect_router(&cluster).await;
     cluster.until_online(&["spare"], &[]).await;
     assert_eq!(active_router(&cluster).await, "nas");
 
     // Once it is back, its failure counts as usual.
     let before = transitions(&cluster, 0).await.len();
-    let stream = nas.connect(&cluster, 0).await;
+    let stream = nas.connect_router(&cluster).await;
     until("the log has the new session", async || {
         let all = transitions(&cluster, 0).await;
         if all.len() > before { Ok(()) } else { Err(format!("{all:?}")) }
