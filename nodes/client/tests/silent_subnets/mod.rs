@@ -4,7 +4,7 @@
 //!   a ── veth ── b: the router ─┬─ lan: a healthy subnet
 //!                               └─ cut: a subnet that has a carrier, but answers nothing
 //! ```
-//! The lost subnets are pinged last, and their probes take longest. When their warning appears, the other probes have ended.
+//! The lost subnets are pinged last, and no probe takes longer than theirs, so a wrong warning would come first.
 
 use super::*;
 use std::collections::BTreeSet;
@@ -66,6 +66,8 @@ fn check<T>(healthy: &[Subnet], prepare: impl FnOnce(&Netns, &Netns, &Lan<'_>) -
         b.netns.command("cat").arg(switch).output().unwrap().stdout.starts_with(b"1")
     });
     let _prepared = prepare(&a.netns, &b.netns, &lan);
+    // The router counts the replies so far. It would otherwise take them for replies to the pings.
+    daemon_b.status();
 
     let hosts = healthy.iter().chain(&LOST).flat_map(|(_, hosts)| hosts);
     let _pings = Vec::from_iter(hosts.map(|host| Pings::start(&a.netns, host)));
