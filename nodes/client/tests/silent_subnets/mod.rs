@@ -27,7 +27,16 @@ const DROP_ALL_BUT_SSH: &str = "table inet wall { chain input { type filter hook
                                 meta l4proto tcp tcp dport != 22 drop; icmp type echo-request drop; }; }";
 
 /// Pings hosts of the `healthy` subnets that do not reply. `prepare` gets the client, the router and the healthy LAN.
-fn check<T>(healthy: &[Subnet], prepare: impl FnOnce(&Netns, &Netns, &Lan<'_>) -> T) {
+fn check(healthy: &[Subnet], prepare: impl FnOnce(&Netns, &Netns, &Lan<'_>)) {
+    check_then(healthy, prepare, drop);
+}
+
+/// `meanwhile` gets the result of `prepare` while the pings run.
+fn check_then<T>(
+    healthy: &[Subnet],
+    prepare: impl FnOnce(&Netns, &Netns, &Lan<'_>) -> T,
+    meanwhile: impl FnOnce(T),
+) {
     if !tool("nft", &["--version"]) {
         return skip("nft is missing (apt-get install nftables)");
     }
@@ -65,12 +74,11 @@ fn check<T>(healthy: &[Subnet], prepare: impl FnOnce(&Netns, &Netns, &Lan<'_>) -
         let switch = "/proc/sys/net/ipv4/conf/lan/forwarding";
         b.netns.command("cat").arg(switch).output().unwrap().stdout.starts_with(b"1")
     });
-    let _prepared = prepare(&a.netns, &b.netns, &lan);
-    // The router counts the replies so far. It would otherwise take them for replies to the pings.
-    daemon_b.status();
+    let prepared = prepare(&a.netns, &b.netns, &lan);
 
     let hosts = healthy.iter().chain(&LOST).flat_map(|(_, hosts)| hosts);
     let _pings = Vec::from_iter(hosts.map(|host| Pings::start(&a.netns, host)));
+    meanwhile(prepared);
     let lost = BTreeSet::from(LOST.map(|(network, _)| network.to_owned()));
     let silent = until_blocking("the lost subnets are silent", || {
         let mut warnings = daemon_b.status().warnings;
@@ -112,13 +120,26 @@ fn the_gateway_of_a_subnet_behind_a_next_hop_confirms_it() {
 
 #[test]
 fn the_server_of_an_idle_session_confirms_its_subnet() {
-    check(&BEHIND_NEXT_HOP, |client, _, lan| {
-        lan.others(&["192.168.8.77/32", "fd08::77/128"]);
+    const SERVERS: [&str; 2] = ["192.168.8.77", "fd08::77"];
+    let prepare = |client: &Netns, _: &Netns, lan: &Lan<'_>| {
+        lan.others(&SERVERS);
         nft(&lan.there, DROP_ALL_BUT_SSH);
-        let listener = web_page::run(&lan.there, || TcpListener::bind("[::]:22").unwrap());
-        let listener = listener.join().unwrap();
-        let connect =
-            || ["192.168.8.77", "fd08::77"].map(|host| TcpStream::connect((host, 22)).unwrap());
-        (listener, web_page::run(client, connect).join().unwrap())
+        let listen = || SERVERS.map(|host| TcpListener::bind((host, 22)).unwrap());
+        let listeners = web_page::run(&lan.there, listen).join().unwrap();
+        let connect = || SERVERS.map(|host| TcpStream::connect((host, 22)).unwrap());
+        (listeners, web_page::run(client, connect).join().unwrap())
+    };
+    // A subnet is probed again only if the previous probe has confirmed it.
+    let mut open = Vec::new();
+    let mut kept = None;
+    check_then(&BEHIND_NEXT_HOP, prepare, |(listeners, sessions)| {
+        for listener in &listeners {
+            listener.set_nonblocking(true).unwrap();
+            for what in ["the session", "a probe", "a second probe"] {
+                wait_for(what, || listener.accept().map(|(stream, _)| open.push(stream)).is_ok());
+            }
+        }
+        open.extend(sessions);
+        kept = Some(listeners);
     });
 }
