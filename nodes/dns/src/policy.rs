@@ -165,18 +165,25 @@ impl Policy {
     fn decide_between_servers(&self, origin: Origin, message: &[u8]) -> Option<Decision> {
         let (server, query) = (origin.asked?, Query::first_question(message)?);
         let is_maintenance = query.is_zone_maintenance();
+        let serves_domain = || {
+            matches!(View::new(&self.map.read(), &|_| false).find_domain(&query.name),
+                Lookup::Split { domain, servers } if domain != ROOT && servers.contains(&server.ip()))
+        };
+        // A recursive resolver starts at the internet's servers, which do not know a private name.
+        let is_misdirected = || match self.find(origin.client, &query.name, query.qtype, false) {
+            Lookup::OtherDomain => false,
+            Lookup::Split { domain, .. } if domain == ROOT => false,
+            _ => is_public(server) && !serves_domain(),
+        };
         let is_iterative = !query.desires_recursion()
-            && !View::new(&self.map.read(), &|_| false).is_own(&query.name);
+            && !View::new(&self.map.read(), &|_| false).is_own(&query.name)
+            && !is_misdirected();
         if !(is_maintenance || is_iterative) || self.local_names.contains(&query.name) {
             return None;
         }
 
         // With an exit node, the local network sees only the names of the domains that it serves.
         let is_tunneled = self.is_tunneled(server.ip()) || self.is_behind_exit(server);
-        let serves_domain = || {
-            matches!(View::new(&self.map.read(), &|_| false).find_domain(&query.name),
-                Lookup::Split { domain, servers } if domain != ROOT && servers.contains(&server.ip()))
-        };
         if self.exit.is_none() || is_tunneled || serves_domain() {
             return Some(Decision::Forward(Plan(vec![self.asked(origin, server, is_tunneled)])));
         }

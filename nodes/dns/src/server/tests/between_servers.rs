@@ -62,7 +62,7 @@ async fn zone_maintenance_reaches_the_server_that_was_asked() {
 }
 
 #[tokio::test]
-async fn an_iterative_query_is_answered_only_for_the_cvlans_own_names() {
+async fn an_iterative_query_reaches_every_server_that_may_know_the_name() {
     let fixture = Fixture::new(Role::Machine, &ROWS);
     for (asked, flags, name, wanted) in [
         (HIDDEN, ITERATIVE, "corp.example", HIDDEN),
@@ -70,6 +70,9 @@ async fn an_iterative_query_is_answered_only_for_the_cvlans_own_names() {
         (HIDDEN, ITERATIVE, "db.office.internal", "10.9.0.2"),
         (HIDDEN, ITERATIVE, "9.0.9.10.in-addr.arpa", "NXDOMAIN"),
         (HIDDEN, ITERATIVE, "use-application-dns.net", "NXDOMAIN"),
+        (ASKED, ITERATIVE, "other.example", ASKED),
+        (ASKED, ITERATIVE, "corp.example", "10.9.0.2"),
+        (ASKED, ITERATIVE, "a.lab.example", SPLIT),
         (HIDDEN, RECURSIVE, "corp.example", "10.9.0.2"),
         (HIDDEN, RECURSIVE, "a.lab.example", SPLIT),
         (DNS, ITERATIVE, "corp.example", "10.9.0.2"),
@@ -88,7 +91,7 @@ async fn with_an_exit_node_a_local_server_gets_only_its_own_domains() {
     fixture.server.set_exit(Some(Remote { server: port_53(EXIT), transport }));
     for (asked, zone, for_maintenance, for_iterative) in [
         (SPLIT, "corp.example", SPLIT, SPLIT),
-        (ASKED, "corp.example", ASKED, ASKED),
+        (ASKED, "other.example", ASKED, ASKED),
         (HIDDEN, "lab.example", "REFUSED", SPLIT),
         (SPLIT, "other.example", "REFUSED", EXIT),
     ] {
