@@ -73,6 +73,8 @@ impl Site {
         wait_for("the exit node", || office.laptop.cli(&["exit", "gw"]).is_empty());
         self.wait_for_device(INTERNET_HOST, "cvlan0");
         self.laptop.wait_until_reachable(INTERNET_HOST);
+        // The controller records a new machine's DNS service a moment after its routes.
+        wait_for_text("cvlan-dns-51820", || self.output("nft list tables"));
         office
     }
 
