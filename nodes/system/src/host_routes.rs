@@ -1,9 +1,10 @@
 //! The routes that the machine has without the tunnel, and where they come from.
 
-use crate::platform::{RouteFeed, read_host_routes};
+use crate::platform::{FeedRoute, RouteFeed, read_host_routes};
 use cvlan_base::net::internet::is_private;
 use ipnet::IpNet;
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 /// Maximum number of routes that are read. The tunnel takes the packets of any others.
@@ -23,11 +24,12 @@ pub enum RouteOrigin {
     Announced,
 }
 
-/// A route other than a default route.
+/// A route of the machine.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct HostRoute {
     pub prefix: IpNet,
     pub origin: RouteOrigin,
+    pub next_hop: Option<IpAddr>,
     /// `None` for a reject route.
     pub interface: Option<String>,
     /// False if a routing rule leads to it, in another table.
@@ -39,15 +41,17 @@ pub struct HostRoute {
 pub struct RouteScope {
     pub subnets: BTreeSet<IpNet>,
     pub has_exit: bool,
+    /// The next hops inside the CVLAN's ranges. Only their default routes are read.
+    pub gateways: BTreeSet<IpAddr>,
 }
 
 impl RouteScope {
     /// Leaves out the internet's routes if possible, because a BGP router has a million of them.
-    pub(crate) fn includes(&self, prefix: IpNet) -> bool {
-        prefix.prefix_len() > 0
-            && (self.has_exit
-                || is_private(prefix)
-                || find_supernet(&self.subnets, prefix).is_some())
+    pub(crate) fn includes(&self, FeedRoute { prefix, next_hop, .. }: &FeedRoute) -> bool {
+        let competes =
+            self.has_exit || is_private(*prefix) || find_supernet(&self.subnets, *prefix).is_some();
+        prefix.prefix_len() > 0 && competes
+            || next_hop.is_some_and(|it| self.gateways.contains(&it))
     }
 }
 
@@ -73,8 +77,7 @@ impl RouteReader {
             return self.routes.clone();
         }
         let is_current = |feed: &mut RouteFeed| {
-            !feed
-                .has_changed(|route| route.prefix.prefix_len() == 0 || scope.includes(route.prefix))
+            !feed.has_changed(|route| route.prefix.prefix_len() == 0 || scope.includes(route))
         };
         if self.scope == scope && self.feed.as_mut().is_some_and(is_current) {
             return self.routes.clone();

@@ -14,11 +14,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 
-pub use crate::platform::is_uplink_down;
 pub use crate::platform::{
     NameServerWatch, confirm_neighbours, first_name_server, has_carrier, has_default_route,
-    host_addresses, interface_exists, is_ipv6_off, name_servers, packets_of, policy_egress,
-    resolve_neighbour, search_domains,
+    host_addresses, interface_exists, is_ipv6_off, is_uplink_down, name_servers, packets_of,
+    policy_egress, resolve_neighbour, search_domains,
 };
 
 /// Maximum number of reported endpoints, matching the controller's limit.

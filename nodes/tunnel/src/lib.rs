@@ -242,7 +242,7 @@ pub struct HostNetwork {
     pub routes: Arc<[HostRoute]>,
     /// Only routes up to this origin can take a part of a subnet.
     pub origin_max: RouteOrigin,
-    /// Nothing that a physical network announces can divert packets for peers or subnets.
+    /// Nothing that a physical network announces can divert packets for peers, subnets or the internet.
     pub is_strict: bool,
     /// The interfaces from which hosts may connect to the machine's CVLAN addresses.
     pub trusted: BTreeSet<String>,

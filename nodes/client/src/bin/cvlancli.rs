@@ -187,6 +187,7 @@ unencrypted. The machine stays enrolled, and the controller shows it as down.")]
 Examples:
   cvlancli set                             show settings and known networks
   cvlancli set --accept-routes=false       do not use the CVLAN's subnet routes
+  cvlancli set --accept-routes=10.1.0.0/16 use only the routes to this prefix
   cvlancli set --trust-network wlan0       prefer this LAN to a routed subnet
   cvlancli set --offer-routes 10.1.0.0/24  become a subnet router
   sudo cvlancli set --operator ann         let ann change settings without sudo

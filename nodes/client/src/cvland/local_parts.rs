@@ -8,7 +8,7 @@ use cvlan_proto::v1;
 use cvlan_system::host_routes::{RouteOrigin, RouteScope};
 use cvlan_tunnel::{AcceptedRoutes, Conflict, LocalPart, Tunnel};
 use ipnet::IpNet;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum number of parts that a warning names.
 const NAMED_MAX: usize = 4;
@@ -31,7 +31,10 @@ impl<T: Tunnel> Daemon<T> {
             .map(|it| it.network)
             .chain(self.routes.rejected.iter().copied());
         let subnets = subnets.filter(|it| it.prefix_len() > 0).flat_map(|it| accepted.parts(it));
-        RouteScope { subnets: subnets.collect(), has_exit: self.routes.exit.is_some() }
+        let mut gateways = BTreeSet::from_iter(self.host_network.gateways.iter().copied());
+        let ranges = || self.config.iter().flat_map(|config| &config.addresses);
+        gateways.retain(|gateway| ranges().any(|range| range.contains(gateway)));
+        RouteScope { subnets: subnets.collect(), has_exit: self.routes.exit.is_some(), gateways }
     }
 
     /// One warning for each subnet and each kind of network, so that a hostile route cannot hide among those of pods.

@@ -25,8 +25,8 @@ pub struct Set {
     /// accept, such as 10.1.0.0/16,fd00:1::/48. A prefix may cover several routes, or a part of one
     #[arg(long, value_name = "BOOL|PREFIXES", num_args = 0..=1, default_missing_value = "true", value_parser = parse_accepted)]
     accept_routes: Option<AcceptedRoutes>,
-    /// Keep packets for peers and routed subnets in the tunnel, whatever the local network announces: for public Wi-Fi.
-    /// Only containers and other VPNs keep their parts of a subnet. Overrides --overlap
+    /// Keep packets for peers, routed subnets and the exit node in the tunnel, whatever the local network announces: for
+    /// public Wi-Fi. Only containers and other VPNs keep their parts of a subnet. Overrides --overlap
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true", value_parser = BoolishValueParser::new(), hide_possible_values = true)]
     strict_routes: Option<bool>,
     /// Let cvland answer this machine's DNS queries. Otherwise only the names in /etc/hosts resolve

@@ -106,6 +106,24 @@ fn an_announced_part_of_a_subnet_is_named_and_spares_open_connections() {
 }
 
 #[test]
+fn only_a_static_gateway_displaces_a_peer() {
+    let Some((a, _b, _daemon_a, _daemon_b)) = connected() else { return };
+    let lan = Lan::new(&a.netns);
+    lan.join("10.77.0.8/24");
+    lan.others(&["10.77.0.2/24", "203.0.113.9/32"]);
+    output(&a.netns, "sysctl -w net.ipv4.conf.all.rp_filter=1");
+    for (protocol, expected) in [("static", "lan"), ("dhcp", "cvlan0")] {
+        output(
+            &a.netns,
+            &format!("ip route replace default via 10.77.0.2 dev lan proto {protocol}"),
+        );
+        wait_for(protocol, || device(&a.netns, "10.77.0.2") == expected);
+        output(&lan.there, "ip neighbour flush all");
+        a.netns.wait_until_reachable("203.0.113.9");
+    }
+}
+
+#[test]
 fn a_route_in_another_table_counts_while_a_rule_selects_it() {
     let Some((a, b, daemon_a, daemon_b)) = connected() else { return };
     let run = |line: &str| output(&a.netns, line);

@@ -35,7 +35,7 @@ pub(crate) fn read_host_routes(
             links.unlabelled.remove(&route.interface);
         }
         let is_foreign = !route.is_conditional && !is_tunnel_table(route.table);
-        if is_foreign && scope.includes(route.prefix) && found.len() < HOST_ROUTES_MAX {
+        if is_foreign && scope.includes(route) && found.len() < HOST_ROUTES_MAX {
             found.push(*route);
         }
     })?;
@@ -54,6 +54,7 @@ pub(crate) fn read_host_routes(
     };
     let routes = found.iter().filter(is_used).map(|route| HostRoute {
         prefix: route.prefix,
+        next_hop: route.next_hop,
         origin: links.classify(route),
         interface: feed.interface_name(route),
         is_in_main: route.table == MAIN,

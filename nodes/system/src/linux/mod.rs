@@ -58,9 +58,9 @@ pub use neighbours::{confirm_neighbours, resolve_neighbour};
 pub use netlink::{interface_to, source_to};
 pub use nft::{FilterError, FilterTable, find_closed_firewall};
 pub use nft_watch::{RuleLoss, TableWatch};
+pub use policy_routes::policy_egress;
 pub use reply_rules::allow_blocked_replies;
 pub(crate) use route_feed::{FeedRoute, RouteFeed};
-pub use policy_routes::policy_egress;
 pub use routing::{
     DeviceRouting, MARK, block_routes, has_tunnel_routes, purge_rules, release_rules,
 };

@@ -3,8 +3,9 @@
 use super::interfaces::is_tunnel;
 use super::netlink::{Netlink, output_interface};
 use super::watch::{ADDRESSES, ROUTES, subscribe};
-use ipnet::IpNet;
+use ipnet::{IpNet, Ipv6Net};
 use netlink_packet_core::{NetlinkMessage, NetlinkPayload};
+use netlink_packet_route::AddressFamily;
 use netlink_packet_route::RouteNetlinkMessage as Message;
 use netlink_packet_route::route::{
     RouteAddress, RouteAttribute, RouteMessage, RouteProtocol, RouteType, RouteVia,
@@ -89,7 +90,10 @@ impl RouteFeed {
         let interface = route.attributes.iter().find_map(output_interface);
         let mut hops = vec![(interface.unwrap_or(LOOPBACK_INDEX), &route.attributes)];
         // The kernel omits the destination of a default route.
-        let mut prefix = IpNet::default();
+        let mut prefix = match route.header.address_family {
+            AddressFamily::Inet6 => Ipv6Net::default().into(),
+            _ => IpNet::default(),
+        };
         let mut table = u32::from(route.header.table);
         for attribute in &route.attributes {
             match attribute {

@@ -19,6 +19,10 @@ impl AddressPlan {
         prefixes: &PrefixTable,
         host: &HostNetwork,
     ) {
+        for network in host.networks.iter().filter(|it| host.is_strict && !is_private(**it)) {
+            self.override_network(network.trunc(), host);
+        }
+
         let routing = &mut self.routing;
         for default_route in [IpNet::V4(Ipv4Net::default()), IpNet::V6(Ipv6Net::default())] {
             routing.internet.insert(default_route, RouteTarget::Unreachable);
@@ -30,6 +34,7 @@ impl AddressPlan {
         let main = || host.routes.iter().filter(|route| route.is_in_main);
         routing.has_full_tunnel = main().any(|route| {
             route.origin == RouteOrigin::Internal
+                && route.prefix.prefix_len() > 0
                 && route.interface.is_some()
                 && is_internet_wide(route.prefix)
         });
@@ -61,8 +66,8 @@ impl AddressPlan {
 /// An exit node forwards no private addresses, so any route may take those.
 fn bypasses_exit(route: &HostRoute, host: &HostNetwork) -> bool {
     let is_trusted = match route.origin {
-        RouteOrigin::Internal | RouteOrigin::Connected => true,
-        RouteOrigin::Static => !host.is_strict,
+        RouteOrigin::Internal => true,
+        RouteOrigin::Connected | RouteOrigin::Static => !host.is_strict,
         RouteOrigin::Announced => false,
     };
     is_private(route.prefix) || is_trusted && !is_internet_wide(route.prefix)

@@ -6,8 +6,8 @@
 //!  a network inside the range      the range but the network ─► tunnel; peers in the network ─► tunnel
 //!  a network around it, or equal   peers alone               ─► tunnel
 //! ```
-//! - Every peer is reachable, unless its address is that of a name server or controller that the
-//!   machine needs. Packets for a peer enter the tunnel or are dropped.
+//! - Every peer is reachable, unless its address is that of a static gateway, a name server or a controller
+//!   that the machine needs. Packets for a peer enter the tunnel or are dropped.
 //! - The addresses of a tailnet stay outside the tunnel, unless a peer has one too.
 //! - `subnets.rs` and `exit.rs` add the routes behind peers.
 //!
@@ -21,7 +21,7 @@ pub use subnets::AcceptedRoutes;
 
 use crate::{HostNetwork, PrefixAction, PrefixTable};
 use cvlan_base::fault::{NETWORK_IS_OWN, ROUTE_SHADOWED, TAILSCALE_CONFLICT};
-use cvlan_system::host_routes::HostRoute;
+use cvlan_system::host_routes::{HostRoute, RouteOrigin};
 use cvlan_system::routing::{RouteTarget, RoutingPlan, ShadowedRoute};
 use ipnet::IpNet;
 use std::collections::BTreeSet;
@@ -129,7 +129,7 @@ impl fmt::Display for Conflict {
             ),
             Conflict::Peer(address) => write!(
                 f,
-                "{address} is the address of both a CVLAN machine and a name server or \
+                "{address} is the address of both a CVLAN machine and a router, name server or \
                  controller that this machine needs: the CVLAN machine is unreachable at that \
                  address; change it with `cvlanctl node update NODE --address ADDRESS`"
             ),
@@ -321,8 +321,8 @@ fn is_in_wider(network: &IpNet, networks: &BTreeSet<IpNet>) -> bool {
 }
 
 /// Addresses in the range that the machine needs outside the CVLAN. A name server with a peer's
-/// address is that peer, unless a local network contains the address. A gateway never displaces a
-/// peer: the kernel resolves a next hop without a route to it.
+/// address is that peer, unless a local network contains the address. An announced gateway never
+/// displaces a peer: the kernel resolves a next hop without a route to it.
 fn needed(
     range: &IpNet,
     networks: &BTreeSet<IpNet>,
@@ -334,7 +334,11 @@ fn needed(
     let outside =
         |server: &&IpAddr| !peers.contains(*server) || !host.is_strict && is_local(server);
     let servers = host.name_servers.iter().filter(outside);
-    let gateways = host.gateways.iter().filter(|gateway| !peers.contains(*gateway));
+    let gateways = host.gateways.iter().filter(|gateway| {
+        let mut routes = host.routes.iter().filter(|route| route.next_hop == Some(**gateway));
+        let origin_max = if host.is_strict { RouteOrigin::Internal } else { RouteOrigin::Static };
+        !peers.contains(*gateway) || routes.any(|route| route.origin <= origin_max)
+    });
     let all = host.controllers.iter().chain(gateways).chain(servers);
     all.filter(|address| range.contains(*address)).copied().collect()
 }

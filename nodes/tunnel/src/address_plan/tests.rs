@@ -2,7 +2,6 @@
 
 use super::*;
 use cvlan_base::net::internet::host_local_ranges;
-use cvlan_system::host_routes::RouteOrigin;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -17,7 +16,13 @@ fn connected(addresses: &str) -> Arc<[HostRoute]> {
 }
 
 fn route(prefix: IpNet, origin: RouteOrigin) -> HostRoute {
-    HostRoute { prefix, origin, interface: Some("eth0".to_owned()), is_in_main: true }
+    HostRoute {
+        prefix,
+        origin,
+        next_hop: None,
+        interface: Some("eth0".to_owned()),
+        is_in_main: true,
+    }
 }
 
 /// The target of the longest matching prefix.
