@@ -201,6 +201,7 @@ import type { StatusItem } from "./cvlan/v1/status";
 import type { Health } from "./cvlan/v1/sync";
 import type { LockReport } from "./cvlan/v1/sync";
 import type { AddressLimits } from "./cvlan/v1/sync";
+import type { RouteLimits } from "./cvlan/v1/sync";
 import type { SshReport } from "./cvlan/v1/sync";
 import type { SshState } from "./cvlan/v1/sync";
 import type { Fault } from "./cvlan/v1/sync";
@@ -435,6 +436,7 @@ export const ROLLOUT_COUNTS: RolloutCounts = { pending: 0, updating: 0, updated:
 export const ROLLOUT_LIST: RolloutList = { items: [], nextCursor: "" };
 export const ROLLOUT_NODE: RolloutNode = { nodeId: "", name: "", state: "", reason: "", detail: "" };
 export const ROUTE: Route = { id: "", tenantId: "", cvlanId: "", cvlan: "", prefix: "", viaId: "", via: "", masquerade: false, description: "", state: "", revision: "0", inbound: false };
+export const ROUTE_LIMITS: RouteLimits = { local: [], localCount: 0, acceptsAll: false, accepted: [] };
 export const ROUTE_LIST: RouteList = { items: [], nextCursor: "" };
 export const ROUTE_SETTINGS: RouteSettings = { prefix: "", via: "" };
 export const RULE_USAGE: RuleUsage = { rule: "", state: "", conversations: 0, connections: "0", detail: "" };

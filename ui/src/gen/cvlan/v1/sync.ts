@@ -530,6 +530,19 @@ export interface AddressLimits {
   ipv4Exits: string[];
   /** The same for ::/0. */
   ipv6Exits: string[];
+  /** Absent before version 0.7. An unlocked machine reports them too. */
+  routes?: RouteLimits | undefined;
+}
+
+/** RouteLimits are the parts of routed subnets that a machine keeps outside its tunnel. Each list has at most 256 entries. */
+export interface RouteLimits {
+  /** The prefixes that the machine reaches by its own routes. */
+  local: string[];
+  /** The length of `local` before its truncation. */
+  localCount: number;
+  /** If false, the machine accepts only the routes to the prefixes in `accepted`. */
+  acceptsAll: boolean;
+  accepted: string[];
 }
 
 /** SshReport is a machine's own report on SSH by identity. */

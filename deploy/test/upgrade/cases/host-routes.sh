@@ -1,0 +1,39 @@
+# shellcheck shell=bash
+# A static route bypasses the exit node before and after the upgrade. The release works with the new settings, and removes the new rules.
+# From: 0.6.0
+create_network
+start_machine web
+start_machine gw
+add_subnet gw files 10.5.3
+add_subnet web printer 10.5.1
+on gw ip route add default via 10.5.3.2
+on web ip route add 198.51.100.0/24 via 10.5.1.2
+for prefix in 10.5.0.0/16 0.0.0.0/0; do cvlanctl route add $prefix --via gw; done
+eventually cli web exit gw
+
+check_routes() {
+  eventually reaches web 10.5.3.2
+  eventually routes_into web cvlan0 203.0.113.9
+  eventually reaches web 10.5.1.2
+  fails routes_into web cvlan0 198.51.100.9
+}
+check_routes
+upgrade
+start_machine web
+check_routes
+
+cli web set --accept-routes=10.5.0.0/22 --strict-routes
+eventually routes_into web cvlan0 198.51.100.9
+kill -KILL "${pids[web-cvland]}"
+wait "${pids[web-cvland]}" || true
+pids[web-cvland]=
+on web cvlancli service block --cvland-state-dir "$HOME/web/cvland"
+prints '5182:.*sport' on web ip rule
+
+use "$FROM"
+start_machine web
+check_routes
+fails prints '5182:.*sport' on web ip rule
+stop web-cvland
+fails prints 51820 on web nft list tables
+fails prints 518 on web ip rule
