@@ -28,12 +28,12 @@ kill -KILL "${pids[web-cvland]}"
 wait "${pids[web-cvland]}" || true
 pids[web-cvland]=
 on web cvlancli service block --cvland-state-dir "$HOME/web/cvland"
-prints '5182:.*sport' on web ip rule
+prints 'sport 1-65534' on web ip rule
 
 use "$FROM"
 start_machine web
 check_routes
-fails prints '5182:.*sport' on web ip rule
+fails prints 'sport 1-65534' on web ip rule
 stop web-cvland
 fails prints 51820 on web nft list tables
 fails prints 518 on web ip rule
