@@ -44,8 +44,8 @@ pub struct RoutingPlan {
     /// Internet routes, with an exception for each route of the machine that may bypass the exit node. Empty if no
     /// exit node is used.
     pub internet: BTreeMap<IpNet, RouteTarget>,
-    /// Another VPN covers the internet with routes in the main table, which then precedes `internet`.
-    pub has_full_tunnel: bool,
+    /// The routes with which another VPN covers the internet. The main table then precedes `internet` in their family.
+    pub full_tunnel: Vec<IpNet>,
     /// The part of [`Self::blocked_routes`] that covers the CVLAN's subnets.
     pub fallback: BTreeMap<IpNet, RouteTarget>,
     /// Addresses of the device whose packets enter the tunnel even without a route.

@@ -170,7 +170,7 @@ pub struct Status {
     pub ignores_routes: bool,
     /// Present if the machine accepts only the routes to these prefixes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub accepted_routes: Vec<String>,
+    pub accepted_prefixes: Vec<String>,
     /// The machine uses an exit node without LAN access.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub blocks_lan: bool,
@@ -527,9 +527,9 @@ impl Status {
         self.dns = plane.dns;
         self.down = plane.down;
         self.ignores_routes = plane.ignores_routes;
-        self.accepted_routes = plane.accepted_routes;
-        if !self.accepted_routes.is_empty() {
-            let accepted = self.accepted_routes.iter().filter_map(|it| it.parse().ok());
+        self.accepted_prefixes = plane.accepted_prefixes;
+        if !self.accepted_prefixes.is_empty() {
+            let accepted = self.accepted_prefixes.iter().filter_map(|it| it.parse().ok());
             let accepted = cvlan_tunnel::AcceptedRoutes::Only(accepted.collect());
             self.blocked_routes
                 .retain(|it| it.parse().is_ok_and(|it| !accepted.parts(it).is_empty()));

@@ -103,6 +103,12 @@ impl Routes {
     pub fn local_subnets(&self) -> impl Iterator<Item = &Forwarded> {
         self.forwarded.iter().chain(self.translation.subnets.iter().map(|it| &it.local))
     }
+
+    /// The subnets of which this machine is the active router or a standby.
+    pub fn served_subnets(&self) -> impl Iterator<Item = IpNet> {
+        let active = self.local_subnets().map(|own| own.network).filter(|own| own.prefix_len() > 0);
+        active.chain(self.standby.iter().copied())
+    }
 }
 
 /// The subnets that this machine translates, and the translated subnets of other routers.

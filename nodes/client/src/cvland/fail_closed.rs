@@ -8,8 +8,8 @@
 
 use super::exit_dns::remove_dns_guard;
 use super::files::ConfigFile;
-use super::host_guard::{release_container_dns, remove_host_guard};
-use super::name_guard::{NameGuard, Phase, remove_name_guard};
+use super::host_guard::{blocked_script, release_container_dns, remove_host_guard};
+use super::name_guard::{self, NameGuard, Phase, remove_name_guard};
 use super::preference_file::PreferenceFile;
 use super::saved_names::has_names;
 use super::{Daemon, tunnel_config};
@@ -17,6 +17,7 @@ use crate::preferences::{KnownNetwork, NetworkId};
 use crate::{removal_mark, state_file};
 use anyhow::{Context, Result};
 use cvlan_system::dns_capture::CaptureRouting;
+use cvlan_system::packet_filter::PacketFilter;
 use cvlan_system::routing::{RouteTarget, allow_blocked_replies, block_routes, purge_rules};
 use cvlan_system::tun_device::remove_kept_device;
 use cvlan_tunnel::Tunnel;
@@ -30,6 +31,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 const FILE: &str = "block.json";
+/// Each prefix costs a routing rule, and the kernel scans those for every lookup.
+const BLOCKED_CLIENTS_MAX: usize = 256;
 const SERVICE_SETTINGS: &str = "/etc/cvlan/machine.env";
 
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
@@ -37,6 +40,9 @@ struct BlockPlan {
     ifname: String,
     port: u16,
     routes: BTreeMap<IpNet, RouteTarget>,
+    /// The daemon has seen a local network, so `routes` has its exceptions.
+    #[serde(default)]
+    knows_networks: bool,
     /// The subnets whose hosts still get TCP replies outside the tunnel.
     #[serde(default)]
     clients: Vec<IpNet>,
@@ -56,12 +62,23 @@ pub(super) struct BlockFile {
 
 impl BlockPlan {
     async fn install(&self) -> Result<()> {
-        block_routes(&self.ifname, self.port, &self.routes)
+        block_routes(&self.ifname, self.port, &self.routes, self.knows_networks)
             .context("cannot block the CVLAN's routes")?;
         self.names
             .install(&self.ifname, self.port, Phase::Down)
             .await
             .context("cannot block private names")?;
+        self.allow_replies().await
+    }
+
+    async fn allow_replies(&self) -> Result<()> {
+        if self.clients.is_empty() {
+            return Ok(());
+        }
+        // The next daemon of any version removes this table.
+        let table = name_guard::table(self.port);
+        let marked = table.apply(&blocked_script(table.name(), &self.clients)).await;
+        marked.context("cannot block new connections to the routed subnets")?;
         allow_blocked_replies(&self.clients).context("cannot allow replies to the routed subnets")
     }
 }
@@ -187,6 +204,7 @@ impl<T: Tunnel> Daemon<T> {
             ifname: self.ifname.clone(),
             port: self.listen_port,
             routes: self.blocked_routes(),
+            knows_networks: !self.host_network.networks.is_empty(),
             clients: self.blocked_clients(),
             names: self.name_guard(),
             on_site: on_site.copied().collect(),
@@ -218,8 +236,8 @@ impl<T: Tunnel> Daemon<T> {
 
     /// A subnet router has none, because the connections of its LAN address may belong in the tunnel.
     fn blocked_clients(&self) -> Vec<IpNet> {
-        let is_router = self.routes.local_subnets().any(|it| it.network.prefix_len() > 0);
-        if is_router { Vec::new() } else { self.reply_clients() }
+        let is_router = self.routes.served_subnets().next().is_some();
+        self.reply_clients().into_iter().filter(|_| !is_router).take(BLOCKED_CLIENTS_MAX).collect()
     }
 
     /// Call this if the tunnel fails to come up. After `cvlancli down`, no earlier block is in force.
@@ -256,6 +274,16 @@ impl<T: Tunnel> Daemon<T> {
                 "cannot block DNS queries for the CVLAN's names during the restart: {error}; they \
                  may leak to the local network until cvland runs again"
             );
+        }
+    }
+
+    /// Call this after [`Self::block_names_for_restart`], which replaces the table that the replies need too.
+    pub(super) async fn allow_replies_for_restart(&self) {
+        let plan = self.block_file.as_ref().and_then(|file| file.plan.as_ref());
+        if let Some(plan) = plan.filter(|_| self.up)
+            && let Err(error) = plan.allow_replies().await
+        {
+            tracing::warn!("{error:#}");
         }
     }
 

@@ -4,7 +4,6 @@
 use super::config::{Config, Exit, Routes};
 use super::{ConfigError, Daemon};
 use cvlan_link::local::{self, ISOLATED, Warning};
-use cvlan_link::networks::is_internet;
 use cvlan_tunnel::Tunnel;
 use std::time::Instant;
 
@@ -51,12 +50,11 @@ impl Routes {
     /// Keeps the routes into the tunnel, and forwards nothing.
     fn isolated(&self, has_exit: bool) -> Self {
         let exit = self.exit.clone().filter(|_| has_exit);
-        let served = self.local_subnets().map(|own| own.network).filter(|own| !is_internet(own));
         Self {
             behind: self.behind.clone(),
             exit: exit.map(|exit| Exit { internet: Vec::new(), ..exit }),
             rejected: self.rejected.clone(),
-            standby: served.chain(self.standby.iter().copied()).collect(),
+            standby: self.served_subnets().collect(),
             former_peers: self.former_peers.clone(),
             ..Self::default()
         }

@@ -66,8 +66,7 @@ fn narrow_subnets(
         candidates.entry(rank(prefix)).or_default();
     }
 
-    let active = routes.local_subnets().map(|it| it.network).filter(|it| !is_internet(it));
-    let served = Vec::from_iter(active.chain(routes.standby.iter().copied()));
+    let served = Vec::from_iter(routes.served_subnets());
     let is_in_exit_line = |it: &IpNet| matches!(lock.table.routers_of(*it), Some((0, [_, ..])));
     routes.consent.exit_subnets.retain(is_in_exit_line);
     let mut table = RouteTable::default();

@@ -2,6 +2,7 @@
 
 use super::Daemon;
 use cvlan_base::fault::NETWORK_IS_OWN;
+use cvlan_base::net::address::overlap;
 use cvlan_base::sync::ROUTE_LIMITS_MAX;
 use cvlan_link::local::Warning;
 use cvlan_proto::v1;
@@ -48,7 +49,20 @@ impl<T: Tunnel> Daemon<T> {
             detail: describe(subnet, origin, &parts),
             ..Warning::default()
         };
-        groups.into_iter().map(warning).collect()
+        groups.into_iter().map(warning).chain(self.unmatched_warning()).collect()
+    }
+
+    /// A mistyped prefix would otherwise drop its subnet without a sign.
+    fn unmatched_warning(&self) -> Option<Warning> {
+        let listed = &self.preferences.values.accepted_prefixes;
+        let subnets = Some(listed)
+            .filter(|it| self.up && !it.is_empty())
+            .map(|_| self.route_scope().subnets)?;
+        let prefix = listed.iter().find(|listed| !subnets.iter().any(|it| overlap(it, listed)))?;
+        let detail = format!(
+            "--accept-routes lists {prefix}, but this machine has no route of the CVLAN there; compare it with `cvlanctl route list`"
+        );
+        Some(Warning { code: "accepted_prefix_unrouted".to_owned(), detail, ..Warning::default() })
     }
 
     pub(super) fn route_limits(&self) -> v1::RouteLimits {
@@ -71,7 +85,9 @@ impl<T: Tunnel> Daemon<T> {
         v1::RouteLimits {
             local: local.iter().take(ROUTE_LIMITS_MAX).map(IpNet::to_string).collect(),
             local_count: local.len() as u32,
-            accepts_all: self.accepted_routes() == AcceptedRoutes::All,
+            // The routes of an exit node lead all other subnets into the tunnel too.
+            accepts_all: self.accepted_routes() == AcceptedRoutes::All
+                || self.routes.exit.is_some(),
             accepted: self
                 .preferences
                 .values
@@ -92,7 +108,7 @@ fn describe(subnet: IpNet, origin: RouteOrigin, parts: &[LocalPart]) -> String {
     if parts.len() > NAMED_MAX {
         names += &format!(" and {} more", parts.len() - NAMED_MAX);
     }
-    let strict = "to keep them in the tunnel, run `cvlancli set --strict-routes`";
+    let strict = "if you do not trust that network, run `cvlancli set --strict-routes`";
     if subnet.prefix_len() == 0 {
         return format!(
             "packets for {names} bypass the exit node, because this machine has a static route there; {strict}"

@@ -628,6 +628,7 @@ impl<T: Tunnel> Daemon<T> {
     /// Stops for a restart, without letting internet traffic bypass the exit node in the meantime.
     pub async fn hand_over(&mut self) {
         self.block_names_for_restart().await;
+        self.allow_replies_for_restart().await;
         self.prepare_stop().await;
         self.keep_host_guard();
         self.tunnel.hand_over().await;

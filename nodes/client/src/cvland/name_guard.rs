@@ -119,7 +119,7 @@ pub async fn remove_name_guard(port: u16) {
     remove_table(&table(port)).await;
 }
 
-fn table(port: u16) -> FilterTable {
+pub(super) fn table(port: u16) -> FilterTable {
     FilterTable::new(format!("cvlan-names-{port}"))
 }
 

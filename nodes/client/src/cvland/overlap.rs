@@ -82,11 +82,8 @@ impl<T: Tunnel> Daemon<T> {
         let local = host.networks.iter().map(IpNet::trunc);
         if self.blocks_lan() {
             host.pinned.extend(&host.downstream);
-            let own = Vec::from_iter(self.routes.local_subnets().map(|own| own.network));
-            let is_served = |network: &IpNet| {
-                let mut served = own.iter().chain(&self.routes.standby);
-                served.any(|it| it.prefix_len() > 0 && it.contains(network))
-            };
+            let is_served =
+                |network: &IpNet| self.routes.served_subnets().any(|it| it.contains(network));
             host.blocked = local.filter(|it| !host.pinned.contains(it) && !is_served(it)).collect();
             return;
         }

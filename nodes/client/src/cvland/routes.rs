@@ -28,8 +28,7 @@ pub(super) fn by_router(routes: &Routes) -> ByRouter {
 
 /// A standby router sends through the active one, if that is visible to it.
 pub(super) fn prefix_table(routes: &Routes) -> PrefixTable {
-    let active = routes.local_subnets().map(|own| own.network).filter(|own| !is_internet(own));
-    let local = active.chain(routes.standby.iter().copied()).map(|it| (it, PrefixAction::Local));
+    let local = routes.served_subnets().map(|it| (it, PrefixAction::Local));
     let rejected = routes.rejected.iter().map(|prefix| (*prefix, PrefixAction::Reject));
     let routed = by_router(routes).into_values().flatten().map(|it| (it, PrefixAction::Route));
     let table: PrefixTable = local.chain(rejected).chain(routed).collect();

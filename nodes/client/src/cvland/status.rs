@@ -43,6 +43,7 @@ impl<T: Tunnel> Daemon<T> {
                 .filter(|conflict| !matches!(conflict, Conflict::Tailnet(_)))
                 .map(warning)
                 .chain(self.local_part_warnings())
+                .chain((!question.without_peers).then(|| self.strict_filter_warning()).flatten())
                 .chain(self.consent_warnings())
                 .chain(faults)
                 .chain(self.coexistence.warnings.borrow().clone())
@@ -71,7 +72,7 @@ impl<T: Tunnel> Daemon<T> {
             gateway: self.gateway_id().map(|id| id.to_string()).unwrap_or_default(),
             down: self.down_status(now),
             ignores_routes: !self.preferences.values.accept_routes,
-            accepted_routes: Vec::from_iter(
+            accepted_prefixes: Vec::from_iter(
                 self.preferences.values.accepted_prefixes.iter().map(IpNet::to_string),
             ),
             blocks_lan: self.blocks_lan(),

@@ -133,8 +133,8 @@ fn text(status: &Status, verbose: bool) -> String {
     if status.ignores_routes {
         line("routes", "not accepted; to use them, run `cvlancli set --accept-routes`");
     }
-    if !status.accepted_routes.is_empty() {
-        let accepted = status.accepted_routes.join(", ");
+    if !status.accepted_prefixes.is_empty() {
+        let accepted = status.accepted_prefixes.join(", ");
         line(
             "routes",
             &format!(

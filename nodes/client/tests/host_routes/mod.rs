@@ -34,6 +34,15 @@ fn change_settings(daemon: &Daemon, json: &str) {
     assert!(!matches!(reply, Reply::Error(_)), "{reply:?}");
 }
 
+/// What systemd runs after a crash, and before each start.
+fn run_service_block(machine: &Machine) {
+    let (cvlancli, state) = (env!("CARGO_BIN_EXE_cvlancli"), machine.dir.path().join("state"));
+    output(
+        &machine.netns,
+        &format!("{cvlancli} service block --cvland-state-dir {}", state.display()),
+    );
+}
+
 fn has_warning(daemon: &Daemon, parts: &[&str]) -> bool {
     daemon.status().warnings.iter().any(|it| parts.iter().all(|part| it.detail.contains(part)))
 }
@@ -74,6 +83,16 @@ fn announced_routes_take_nothing_from_peers_or_an_exit_node() {
     assert_eq!(device(&a.netns, "198.51.100.9"), "lan");
     change_settings(&daemon_a, r#"{"strict_routes": true}"#);
     wait_for("the strict setting", || device(&a.netns, "198.51.100.9") == "cvlan0");
+
+    // Another VPN's wide route opens neither family, and the block after a crash is as strict.
+    run("ip tuntap add vpn mode tun; ip link set vpn up; ip route add 200::/7 dev vpn");
+    wait_for("that VPN's route", || device(&a.netns, "200::9") == "vpn");
+    assert_eq!(["203.0.113.9", "2001:db8::9"].map(|to| device(&a.netns, to)), ["cvlan0"; 2]);
+    daemon_a.kill();
+    run_service_block(&a);
+    for to in ["203.0.113.9", "10.77.0.2", "2001:db8::9", "fd77::2"] {
+        assert_eq!(device(&a.netns, to), "", "{to}");
+    }
 }
 
 #[test]
@@ -100,6 +119,7 @@ fn an_announced_part_of_a_subnet_is_named_and_spares_open_connections() {
     for host in ["10.5.3.9", "10.5.1.9", "10.5.1.1", "fd05:0:0:3::9", "fd05:0:0:1::9"] {
         wait_for(host, || device(&a.netns, host) == "cvlan0");
     }
+    assert!(run("ip route get 10.5.3.9 from 10.5.1.7").contains("dev cvlan0"));
     assert_eq!(daemon_a.status().warnings, []);
     output(&lan.there, "ip neighbour flush all");
     SERVER.iter().for_each(|own| lan.there.wait_until_reachable(own));

@@ -1,10 +1,10 @@
 //! A desk in the next VLAN connects to a server outside the tunnel, although the CVLAN routes the desk's address.
 
-use super::{DESK, OFFICE, SERVER, change_settings, join_office};
+use super::{DESK, OFFICE, SERVER, change_settings, has_warning, join_office, run_service_block};
 use crate::host_guard::{has_nft, output};
 use crate::namespaces::{Netns, ip, wait_for};
 use crate::{Lan, connected, device, routed, web_page};
-use cvlan_testkit::TEST_TIMEOUT;
+use cvlan_testkit::{TEST_TIMEOUT, until_blocking};
 use std::io::{ErrorKind, Read, Write};
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::time::Duration;
@@ -17,16 +17,20 @@ fn inside<O: Send + 'static>(netns: &Netns, task: impl FnOnce() -> O + Send + 's
     web_page::run(netns, task).join().unwrap()
 }
 
-/// Echoes TCP and UDP until the test ends. The kernel chooses the source of each datagram.
-fn serve_echo(netns: &Netns) {
-    let (tcp, udp) = inside(netns, || {
-        (TcpListener::bind(("::", PORT)).unwrap(), UdpSocket::bind(("::", PORT)).unwrap())
-    });
+fn serve_tcp(tcp: TcpListener) {
     std::thread::spawn(move || {
         for client in tcp.incoming().flatten() {
             std::thread::spawn(move || std::io::copy(&mut &client, &mut &client));
         }
     });
+}
+
+/// Echoes TCP and UDP until the test ends. The kernel chooses the source of each datagram.
+fn serve_echo(netns: &Netns) {
+    let (tcp, udp) = inside(netns, || {
+        (TcpListener::bind(("::", PORT)).unwrap(), UdpSocket::bind(("::", PORT)).unwrap())
+    });
+    serve_tcp(tcp);
     std::thread::spawn(move || {
         let mut buffer = [0; 4_000];
         while let Ok((length, client)) = udp.recv_from(&mut buffer) {
@@ -82,8 +86,12 @@ impl Ends {
         })
     }
 
+    fn wait_for_session(self, netns: &Netns) -> TcpStream {
+        until_blocking(&format!("TCP {self:?}"), || self.connect(netns).ok_or("none".to_owned()))
+    }
+
     fn wait_for_replies(self, netns: &Netns) {
-        wait_for(&format!("TCP {self:?}"), || self.connect(netns).is_some());
+        self.wait_for_session(netns);
         wait_for(&format!("UDP {self:?}"), || self.echoes_datagram(netns));
         let ping = ["-c1", "-W0.5", "-I", &self.from.to_string(), &self.to.ip().to_string()];
         wait_for(&format!("ping {self:?}"), || {
@@ -106,17 +114,27 @@ fn only_replies_leave_outside_the_tunnel() {
     serve_echo(&lan.there);
     let opened = Ends::of_desk().map(|ends| {
         ends.wait_for_replies(&lan.there);
-        cvlan_testkit::until_blocking("a session", || {
-            ends.connect(&lan.there).ok_or("none".to_owned())
-        })
+        ends.wait_for_session(&lan.there)
     });
+    let own =
+        [0, 1].map(|family| Ends::new(SERVER[family], DESK[family]).wait_for_session(&a.netns));
     let peer = b.peer(daemon_b.public_key(), &["192.0.2.2:51820"]);
     daemon_a.apply_config(routed(&a, &peer, (&OFFICE, &[]), false));
+    let ephemeral = inside(&a.netns, || TcpListener::bind("[::]:0").unwrap());
+    let port = ephemeral.local_addr().unwrap().port();
+    serve_tcp(ephemeral);
 
     for family in [0, 1] {
         assert_eq!(device(&a.netns, DESK[family]), "cvlan0");
         Ends::of_desk()[family].wait_for_replies(&lan.there);
         assert_echoes(&opened[family]);
+        let mut ends = Ends::of_desk()[family];
+        ends.to.set_port(port);
+        assert_echoes(&ends.wait_for_session(&lan.there));
+        // The machine's own connection must not go on unencrypted.
+        let mut older = &own[family];
+        older.set_read_timeout(Some(ATTEMPT_TIMEOUT)).unwrap();
+        assert!(older.write_all(b"x").and_then(|()| older.read_exact(&mut [0])).is_err());
         let bound = Ends::new(SERVER[family], DESK[family]);
         assert!(bound.connect(&a.netns).is_none() && !bound.echoes_datagram(&a.netns), "{bound:?}");
     }
@@ -140,23 +158,52 @@ fn only_replies_leave_outside_the_tunnel() {
     );
 }
 
-/// systemd runs `service block` after a crash. An administrator must still get in from the desk.
+#[test]
+fn a_neighbour_gets_replies_although_its_lan_has_the_subnets_prefix() {
+    let Some((a, b, daemon_a, _daemon_b)) = connected().filter(|_| has_nft()) else { return };
+    let lan = join_office(&a);
+    lan.others(&["10.5.1.9/24", "fd05:0:0:1::9/64"]);
+    serve_echo(&a.netns);
+    let absent = b.peer(vec![9; 32], &[]);
+    daemon_a.apply_config(routed(&a, &absent, (&["10.5.1.0/24", "fd05:0:0:1::/64"], &[]), false));
+    for (neighbour, own) in ["10.5.1.9", "fd05:0:0:1::9"].into_iter().zip(SERVER) {
+        assert_eq!(device(&a.netns, neighbour), "cvlan0");
+        Ends::new(neighbour, own).wait_for_replies(&lan.there);
+    }
+}
+
+#[test]
+fn a_transparent_proxy_keeps_its_reverse_path_check() {
+    let Some((a, b, daemon_a, daemon_b)) = connected().filter(|_| has_nft()) else { return };
+    let _lan = join_office(&a);
+    let run = |line: &str| output(&a.netns, line);
+    run("sysctl -w net.ipv4.conf.lan.rp_filter=1; ip rule add priority 100 fwmark 1 table 100");
+    let peer = b.peer(daemon_b.public_key(), &["192.0.2.2:51820"]);
+    daemon_a.apply_config(routed(&a, &peer, (&OFFICE, &[]), false));
+    wait_for("the warning", || has_warning(&daemon_a, &["rp_filter=2"]));
+    assert_eq!(run("sysctl -n net.ipv4.conf.lan.src_valid_mark"), "0\n");
+    run("ip rule delete priority 100");
+    wait_for("its end", || !has_warning(&daemon_a, &["rp_filter=2"]));
+}
+
+/// An administrator must still get in from the desk.
 #[test]
 fn tcp_replies_leave_while_the_daemon_cannot_start() {
     let Some((a, b, daemon_a, daemon_b)) = connected().filter(|_| has_nft()) else { return };
     let lan = join_office(&a);
     serve_echo(&a.netns);
+    serve_echo(&lan.there);
     let peer = b.peer(daemon_b.public_key(), &["192.0.2.2:51820"]);
     daemon_a.apply_config(routed(&a, &peer, (&OFFICE, &[]), false));
     daemon_a.kill();
-    let state = a.dir.path().join("state");
-    let cvlancli = env!("CARGO_BIN_EXE_cvlancli");
-    output(&a.netns, &format!("{cvlancli} service block --cvland-state-dir {}", state.display()));
+    run_service_block(&a);
 
     for ends in Ends::of_desk() {
         wait_for(&format!("{ends:?}"), || ends.connect(&lan.there).is_some());
         let error = inside(&a.netns, move || TcpStream::connect((ends.from, PORT))).unwrap_err();
         assert_eq!(error.kind(), ErrorKind::HostUnreachable, "{ends:?}");
+        let bound = Ends { from: ends.to.ip(), to: (ends.from, PORT).into() };
+        assert!(bound.connect(&a.netns).is_none(), "{bound:?}");
     }
     let _daemon_a = a.start();
     wait_for("the rules are gone", || !output(&a.netns, "ip rule; ip -6 rule").contains("5182:"));
@@ -172,9 +219,7 @@ fn a_session_survives_a_firewall_reload_beside_a_reject_route() {
     config.own.as_mut().unwrap().prefixes = crate::list(&OFFICE);
     daemon_a.apply_config(config);
     for ends in Ends::of_desk() {
-        let mut session = cvlan_testkit::until_blocking("a session", || {
-            ends.connect(&lan.there).ok_or("none".to_owned())
-        });
+        let mut session = ends.wait_for_session(&lan.there);
         let refused = || daemon_a.status().drop_counters.iter().map(|it| it.packets).sum::<u64>();
         let before = refused();
         daemon_a.signal("-STOP");

@@ -284,7 +284,7 @@ fn a_list_of_prefixes_limits_the_routes_and_why_names_what_stays_local() {
     site.wait_for_device(SUBNET_HOST, "cvlan0");
     ip(&format!("-n {} route add 172.18.7.0/24 via {ROUTER}", site.laptop.0));
     why(&office, "172.18.7.9", "laptop cannot reach 172.18.7.9");
-    why(&office, "172.18.0.0/16", "laptop sends packets for 172.18.7.0/24 to its own network");
+    why(&office, "172.18.0.0/16", "laptop has its own route for 172.18.7.0/24");
     why(&office, SUBNET_HOST, "laptop can reach");
     assert!(office.laptop.cli(&["status"]).contains("172.18.7.0/24 on wan stay local"));
 
@@ -294,6 +294,7 @@ fn a_list_of_prefixes_limits_the_routes_and_why_names_what_stays_local() {
         assert_eq!(site.device("172.18.1.9"), "wan");
         why(&office, "172.18.1.9", "laptop does not accept the route to 172.18.0.0/16");
         assert!(office.laptop.cli(&["status"]).contains("only for 172.18.0.0/24, fd18::/48"));
+        wait_for_text("lists fd18::/48, but", || office.laptop.cli(&["status"]));
         office.laptop.restart("laptop", &office.token);
     }
     set(&office.laptop, "--accept-routes=yes");

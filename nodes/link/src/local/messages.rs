@@ -326,7 +326,7 @@ pub struct Status {
     pub udp_relays: Vec<UdpRelayState>,
     /// If it is not empty, the machine accepts only the routes to these prefixes.
     #[prost(string, repeated, tag = "41")]
-    pub accepted_routes: Vec<String>,
+    pub accepted_prefixes: Vec<String>,
     /// The selected exit nodes, the preferred one first. Empty without standbys, and from a daemon before 0.7.
     #[prost(message, repeated, tag = "42")]
     pub exits: Vec<ExitStatus>,

@@ -3,7 +3,7 @@
 //! The kernel puts a rule without a priority directly before the first existing one. A VPN such as wg-quick would thus
 //! take the CVLAN's packets if it starts later. Its rules move to the place that they get if it starts first.
 
-use super::netlink::{MAIN, Netlink};
+use super::netlink::{DEFAULT, MAIN, Netlink};
 use crate::routing::{RouteTarget, RoutingPlan, ShadowedRoute};
 use ipnet::IpNet;
 use netlink_packet_core::NLM_F_CREATE;
@@ -94,6 +94,18 @@ pub(super) fn exempt_transports(netlink: &Netlink, ipv6: bool) -> io::Result<()>
         netlink.change(Message::NewRule(rule), NLM_F_CREATE)?;
     }
     Ok(())
+}
+
+/// Returns true if another program selects an IPv4 table by a mark, as a transparent proxy does. With `src_valid_mark`,
+/// the reverse-path filter would use that table too, and drop the program's packets.
+pub(super) fn routes_by_mark(netlink: &Netlink) -> io::Result<bool> {
+    let selects_own_table = |rule: &RuleMessage| {
+        rule.header.action == RuleAction::ToTable
+            && ![MAIN, DEFAULT].iter().any(|it| selects(rule, *it))
+    };
+    let is_by_mark =
+        |rule: &RuleMessage| is_foreign(rule) && !is_inverted(rule) && mark_of(rule).is_some();
+    Ok(netlink.dump_rules(false)?.iter().any(|rule| is_by_mark(rule) && selects_own_table(rule)))
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

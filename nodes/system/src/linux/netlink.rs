@@ -28,6 +28,7 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 /// The kernel's built-in routing tables.
+pub(crate) const DEFAULT: u32 = 253;
 pub(crate) const MAIN: u32 = 254;
 pub(crate) const LOCAL: u32 = 255;
 /// IP protocol numbers.
@@ -85,6 +86,8 @@ pub(crate) enum RuleSelector {
     Marked(u32),
     /// Packets with this source address.
     Source(IpAddr),
+    /// Packets from this address to its network.
+    OnLink(IpNet),
     /// Packets with this source address and exactly this mark.
     MarkedSource(IpAddr, u32),
     /// Unmarked UDP packets from this port. The kernel's reverse-path check looks up the return
@@ -92,7 +95,7 @@ pub(crate) enum RuleSelector {
     ReversePath(u16),
     /// The same, excluding forwarded packets.
     LocalReversePath(u16),
-    /// TCP packets of local sockets to this prefix. The lookup for a new connection has no source port, and does not match.
+    /// Unmarked TCP packets of local sockets to this prefix. The lookup for a socket without a port does not match.
     OpenTcp(IpNet),
     Dns(DnsSelector),
 }
@@ -565,6 +568,12 @@ fn rule_message(rule: &Rule, ipv6: bool) -> RuleMessage {
             message.header.src_len = IpNet::from(*address).prefix_len();
             message.attributes.push(RuleAttribute::Source(*address));
         }
+        RuleSelector::OnLink(own) => {
+            (message.header.src_len, message.header.dst_len) =
+                (own.max_prefix_len(), own.prefix_len());
+            message.attributes.push(RuleAttribute::Source(own.addr()));
+            message.attributes.push(RuleAttribute::Destination(own.network()));
+        }
         RuleSelector::MarkedSource(address, mark) => {
             message.header.src_len = IpNet::from(*address).prefix_len();
             message.attributes.push(RuleAttribute::Source(*address));
@@ -597,9 +606,9 @@ fn rule_message(rule: &Rule, ipv6: bool) -> RuleMessage {
                 RuleAttribute::Iifname(LOOPBACK.to_owned()),
                 RuleAttribute::IpProtocol(TCP.into()),
                 RuleAttribute::SourcePortRange(RulePortRange { start: 1, end: u16::MAX - 1 }),
-                // This matches every mark. See `reply_rules::allow_blocked_replies`.
+                // The mask hides the value. See `reply_rules::allow_blocked_replies`.
                 RuleAttribute::FwMark(1),
-                RuleAttribute::FwMask(0),
+                RuleAttribute::FwMask(!1),
             ]);
         }
         RuleSelector::Dns(DnsSelector { source, is_tcp }) => {

@@ -4,11 +4,11 @@
 //! source address yet, and enters the tunnel.
 
 use super::netlink::{MAIN, Netlink, Rule, RuleSelector};
-use super::routing::has_port_rules;
+use super::routing::{for_families, has_port_rules};
 use ipnet::IpNet;
 use netlink_packet_route::RouteNetlinkMessage as Message;
 use netlink_packet_route::route::RouteProtocol;
-use netlink_packet_route::rule::RuleAttribute;
+use netlink_packet_route::rule::{RuleAttribute, RuleMessage};
 use std::collections::BTreeSet;
 use std::io;
 
@@ -22,6 +22,8 @@ pub(super) fn set(
     before: &BTreeSet<IpNet>,
     desired: &BTreeSet<IpNet>,
 ) -> io::Result<()> {
+    // The rules of version 0.6 have no destination, so any longer route takes their packets.
+    for_families(|ipv6| remove_rules(netlink, ipv6, |rule| rule.header.dst_len == 0))?;
     for address in before.difference(desired) {
         netlink.rule_remove(&rule(address), address.addr().is_ipv6())?;
     }
@@ -31,6 +33,7 @@ pub(super) fn set(
 }
 
 /// Lets hosts in these subnets connect with TCP while no daemon runs, so that an administrator can repair the machine.
+/// The caller first marks the SYN of each new connection, which the rules would match if its socket is bound.
 ///
 /// The next daemon deletes the rules, even version 0.6: `exempt_transports` deletes each unknown rule of this priority that has a mark.
 pub fn allow_blocked_replies(subnets: &[IpNet]) -> io::Result<()> {
@@ -45,9 +48,19 @@ pub fn allow_blocked_replies(subnets: &[IpNet]) -> io::Result<()> {
 
 /// Removes all rules, including those of an earlier process.
 pub(super) fn release(netlink: &Netlink, ipv6: bool) -> io::Result<()> {
+    remove_rules(netlink, ipv6, |_| true)
+}
+
+fn remove_rules(
+    netlink: &Netlink,
+    ipv6: bool,
+    is_stale: fn(&RuleMessage) -> bool,
+) -> io::Result<()> {
     let own = [RuleAttribute::Priority(PRIORITY), RuleAttribute::Protocol(RouteProtocol::Kernel)];
     let mut rules = netlink.dump_rules(ipv6)?;
-    rules.retain(|rule| own.iter().all(|attribute| rule.attributes.contains(attribute)));
+    rules.retain(|rule| {
+        is_stale(rule) && own.iter().all(|attribute| rule.attributes.contains(attribute))
+    });
     rules.into_iter().try_for_each(|rule| netlink.change(Message::DelRule(rule), 0))
 }
 
@@ -55,7 +68,7 @@ fn rule(address: &IpNet) -> Rule {
     Rule {
         table: MAIN,
         priority: PRIORITY,
-        selector: RuleSelector::Source(address.addr()),
+        selector: RuleSelector::OnLink(*address),
         suppress_length: address.prefix_len().checked_sub(1),
     }
 }

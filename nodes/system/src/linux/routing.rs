@@ -268,9 +268,10 @@ impl DeviceRouting {
         let desired = if has_exit { &self.plan.internet } else { &self.plan.blocked_routes() };
         // At boot the local networks are still unknown. They must work even if this process dies before they appear.
         let awaits_network = self.plan.local.is_empty() && !desired.is_empty();
-        // With an exit node, the main table would give the internet to any route that DHCP announces.
-        let prefers_main = if has_exit { self.plan.has_full_tunnel } else { awaits_network };
         for_families(|ipv6| {
+            // With an exit node, the main table would give the internet to any route that DHCP announces.
+            let prefers_main =
+                !has_exit || self.plan.full_tunnel.iter().any(|it| it.addr().is_ipv6() == ipv6);
             let routes = self.table_set(table, desired, ipv6);
             if has_exit || awaits_network {
                 let [reverse_path, from_device, main] = exit_rules(&self.ifname, self.port);
@@ -373,7 +374,8 @@ impl DeviceRouting {
             }
         }
         // A strict reverse-path filter expects a routed subnet's packets on the device, unless it sees their mark.
-        if !self.plan.fallback.is_empty() {
+        let has_clients = !self.plan.fallback.is_empty() || !self.plan.internet.is_empty();
+        if has_clients && !foreign_rules::routes_by_mark(&self.netlink)? {
             desired.extend(source_mark_sysctls(&self.ifname));
         }
         self.sysctls.set(desired);
@@ -463,23 +465,20 @@ fn internet_rule(port: u16) -> Rule {
 }
 
 /// Installs [`RoutingPlan::blocked_routes`] without a device, unless an earlier process has left its own.
-/// The local networks stay reachable, whichever they turn out to be.
+/// The local networks stay reachable, whichever they turn out to be, unless that process knew them.
 pub fn block_routes(
     ifname: &str,
     port: u16,
     routes: &BTreeMap<IpNet, RouteTarget>,
+    knows_networks: bool,
 ) -> io::Result<()> {
     let netlink = Netlink::open()?;
     let table = TABLE_INTERNET + u32::from(port);
     for_families(|ipv6| {
         if netlink.routes(table, ipv6)?.is_empty() {
             table_set(&netlink, 0, table, routes, ipv6)?;
-        } else {
-            let exceptions = netlink.routes(TABLE_SOURCE + u32::from(port), ipv6)?;
-            let knew_networks = exceptions.values().any(|it| *it == RouteTarget::Outside);
-            if knew_networks {
-                return Ok(());
-            }
+        } else if knows_networks {
+            return Ok(());
         }
         let mut rules = exit_rules(ifname, port).into_iter().chain([internet_rule(port)]);
         rules.try_for_each(|rule| netlink.rule_add(&rule, ipv6))

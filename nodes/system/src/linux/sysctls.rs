@@ -40,6 +40,13 @@ pub(crate) fn source_mark_sysctls(ifname: &str) -> Vec<PathBuf> {
     strict.map(|dir| dir.join("src_valid_mark")).collect()
 }
 
+/// Returns true if a strict reverse-path filter on another interface than `ifname` ignores marks.
+pub fn filter_ignores_marks(ifname: &str) -> bool {
+    let is_off = |path: &PathBuf| std::fs::read_to_string(path).is_ok_and(|it| it.trim() == OFF);
+    is_off(&"/proc/sys/net/ipv4/conf/all/src_valid_mark".into())
+        && source_mark_sysctls(ifname).iter().any(is_off)
+}
+
 /// The ports that the kernel gives to sockets that choose none; all ports if that is unknown.
 pub fn ephemeral_ports() -> RangeInclusive<u16> {
     let text =

@@ -8,7 +8,11 @@ use cvlan_base::net::internet::{host_local_ranges, is_internet_wide, is_on_inter
 use cvlan_system::host_routes::{HostRoute, RouteOrigin};
 use cvlan_system::routing::RouteTarget;
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::iter::successors;
+
+/// OpenVPN covers the internet with prefixes such as 0.0.0.0/1 and 2000::/4.
+const FULL_TUNNEL_PREFIX_LEN_MAX: u8 = 4;
 
 impl AddressPlan {
     /// The two /1 routes lead into the tunnel, and the kernel removes them with the TUN device. The
@@ -32,12 +36,9 @@ impl AddressPlan {
         }
 
         let main = || host.routes.iter().filter(|route| route.is_in_main);
-        routing.has_full_tunnel = main().any(|route| {
-            route.origin == RouteOrigin::Internal
-                && route.prefix.prefix_len() > 0
-                && route.interface.is_some()
-                && is_internet_wide(route.prefix)
-        });
+        routing
+            .full_tunnel
+            .extend(main().filter(|it| is_full_tunnel(it)).map(|route| route.prefix));
         let mut outside = Vec::from_iter(host_local_ranges().chain(host.tailnet.prefixes()));
         for route in main().filter(|route| bypasses_exit(route, host)) {
             outside.push(route.prefix);
@@ -56,19 +57,34 @@ impl AddressPlan {
             host.controllers.iter().chain(at_site).chain(gateway).map(|it| IpNet::from(*it)),
         );
         outside.extend(prefixes.with_action(PrefixAction::Local));
-        routing.internet.extend(outside.into_iter().map(|prefix| (prefix, RouteTarget::Outside)));
 
-        // An exception may contain a prefix of the CVLAN, which must stay blocked while the device is gone.
-        routing.internet.extend(routing.blocked_prefixes().collect::<Vec<_>>());
+        // The CVLAN's prefixes stay blocked while the device is gone, whether an exception lies inside or around them.
+        let blocked = BTreeMap::from_iter(routing.blocked_prefixes());
+        let is_decided = |prefix: &IpNet| {
+            successors(Some(*prefix), IpNet::supernet).any(|it| blocked.contains_key(&it))
+        };
+        outside.retain(|prefix| !is_decided(prefix));
+        routing.internet.extend(outside.into_iter().map(|prefix| (prefix, RouteTarget::Outside)));
+        routing.internet.extend(blocked);
     }
 }
 
 /// An exit node forwards no private addresses, so any route may take those.
 fn bypasses_exit(route: &HostRoute, host: &HostNetwork) -> bool {
-    let is_trusted = match route.origin {
-        RouteOrigin::Internal => true,
-        RouteOrigin::Connected | RouteOrigin::Static => !host.is_strict,
-        RouteOrigin::Announced => false,
-    };
-    is_private(route.prefix) || is_trusted && !is_internet_wide(route.prefix)
+    is_private(route.prefix)
+        || match route.origin {
+            RouteOrigin::Internal => route.prefix.prefix_len() > FULL_TUNNEL_PREFIX_LEN_MAX,
+            RouteOrigin::Connected | RouteOrigin::Static => {
+                !host.is_strict && !is_internet_wide(route.prefix)
+            }
+            RouteOrigin::Announced => false,
+        }
+}
+
+/// Such a route gets no exception, which would lead to the default route once that VPN has stopped.
+fn is_full_tunnel(route: &HostRoute) -> bool {
+    route.origin == RouteOrigin::Internal
+        && route.interface.is_some()
+        && (1..=FULL_TUNNEL_PREFIX_LEN_MAX).contains(&route.prefix.prefix_len())
+        && !is_private(route.prefix)
 }

@@ -67,13 +67,13 @@ impl AddressPlan {
         }
 
         let mut outside = BTreeSet::new();
+        let served = BTreeSet::from_iter(prefixes.with_action(PrefixAction::Local));
         let is_in_range = |prefix: IpNet| ranges.iter().any(|range| range.contains(&prefix));
         for route in host.routes.iter().filter(|route| can_take_part(route, host)) {
             let wider = find_supernet(&tunneled, route.prefix).filter(|it| *it != route.prefix);
             if let Some(subnet) = wider.filter(|_| !is_in_range(route.prefix)) {
                 outside.insert(route.prefix);
-                let is_served =
-                    prefixes.with_action(PrefixAction::Local).any(|it| it.contains(&route.prefix));
+                let is_served = find_supernet(&served, route.prefix).is_some();
                 let is_reported = routed.contains(&subnet) && !is_served;
                 self.local_parts.extend(is_reported.then(|| LocalPart::new(subnet, route)));
             }

@@ -12,6 +12,7 @@ mod rules;
 mod syntax;
 
 pub(super) use dropped::DropReader;
+pub(super) use replies::blocked_script;
 
 use super::Daemon;
 use super::dns::{CaptureReport, is_user_defined_bridge};
@@ -24,7 +25,7 @@ use cvlan_system::interfaces::Interfaces;
 use cvlan_system::network_watch::{NetworkWatch, Watch};
 use cvlan_system::packet_filter::{
     FilterError, FilterTable, PacketFilter, RuleLoss, TableWatch, delete_connections,
-    ephemeral_ports, is_tracking_connections,
+    ephemeral_ports, filter_ignores_marks, is_tracking_connections,
 };
 use cvlan_tunnel::Tunnel;
 use ipnet::IpNet;
@@ -37,6 +38,7 @@ use tokio::time::{Instant, sleep_until};
 
 /// Begins the names of the tables that only version 0.3 creates.
 pub(super) const RETIRED_TABLE_PREFIX: &str = "cvlan-egress-";
+const REPLIES_TUNNELED: &str = "replies_tunneled";
 const RELOAD_FAULT_LIFETIME: Duration = Duration::from_secs(600);
 
 /// The daemon's side of the guard.
@@ -90,6 +92,21 @@ impl<T: Tunnel> Daemon<T> {
         guard
     }
 
+    pub(super) fn strict_filter_warning(&self) -> Option<Warning> {
+        let has_subnets =
+            self.host_guard.state.borrow().replies.clients.iter().any(|it| it.addr().is_ipv4());
+        let is_dropping =
+            self.up && self.stack.is_none() && has_subnets && filter_ignores_marks(&self.ifname);
+        is_dropping.then(|| Warning {
+            code: REPLIES_TUNNELED.to_owned(),
+            detail: "the strict reverse-path filter drops the packets of hosts in a routed subnet that connect to this machine \
+                outside the tunnel, because src_valid_mark is off. cvland leaves it off if another program routes by mark. \
+                Run `sysctl -w net.ipv4.conf.all.rp_filter=2`"
+                .to_owned(),
+            ..Warning::default()
+        })
+    }
+
     /// Leaves the rules to the next daemon.
     pub(super) fn keep_host_guard(&self) {
         // Without a notification, because the rules stay the same.
@@ -129,11 +146,10 @@ impl<T: Tunnel> Daemon<T> {
 
     fn reply_state(&self) -> Option<ReplyState> {
         let ranges = self.active_config()?.addresses.clone();
-        let served = self.routes.local_subnets().map(|subnet| subnet.network);
         Some(ReplyState {
             ranges,
             clients: self.reply_clients(),
-            served: served.filter(|subnet| subnet.prefix_len() > 0).collect(),
+            served: self.routes.served_subnets().collect(),
             rewrites_sources: self.origin_max() > RouteOrigin::Connected,
         })
     }
@@ -200,7 +216,7 @@ impl HostGuard {
                  the tunnel: {error}, and nft_fib. Otherwise leave their subnet out of `cvlancli set \
                  --accept-routes PREFIXES`"
             );
-            warn("replies_tunneled", detail);
+            warn(REPLIES_TUNNELED, detail);
         }
 
         let previous = self.warnings.send_replace(warnings.clone());

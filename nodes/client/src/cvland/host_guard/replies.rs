@@ -4,22 +4,27 @@
 //! send the reply into the tunnel. These rules give it the mark of the tunnel's own packets, which skips those routes.
 //!
 //! ```text
-//!  TCP and ICMP from an address outside the CVLAN   a reply by its flags or its type
-//!  UDP                                              a reply if the request is in a set
+//!  TCP and ICMP from an address outside the CVLAN   a reply by its port, its flags or its type
+//!  UDP                                              a reply if its destination has recently sent to its source port
 //!  forwarded packets, and a subnet router's own     a reply by connection tracking
 //! ```
 //! One `ct` expression would make the kernel track all connections of the host, so only a host that does so anyway gets one.
-//! A new connection never gets the mark, even if its socket is bound to a local address.
+//! The machine's own connections never get the mark, even from a bound socket, or if they are older than the route.
 
 use super::syntax::{chain, family};
 use cvlan_system::routing::MARK;
 use ipnet::IpNet;
+use std::net::IpAddr;
 use std::ops::RangeInclusive;
 
-/// Maximum number of UDP flows in each set. The replies of further flows enter the tunnel.
-const FLOWS_MAX: usize = 65_535;
+/// It shares no bit with the marks that skip the DNS capture.
+const SYN_MARK: u32 = 0x2002;
+const FAMILIES: [&str; 2] = ["ip", "ip6"];
+/// Maximum number of elements in each set. The replies to further clients enter the tunnel.
+const ELEMENTS_MAX: usize = 65_535;
 /// The least timeout of a UDP mapping (RFC 4787, REQ-5).
-const FLOW_TIMEOUT: &str = "2m";
+const TIMEOUT: &str = "2m";
+const TCP_TIMEOUT: &str = "1d";
 
 /// The part of the daemon's state that the rules depend on.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -28,7 +33,7 @@ pub(super) struct ReplyState {
     pub ranges: Vec<IpNet>,
     /// The aggregated prefixes whose hosts get replies outside the tunnel.
     pub clients: Vec<IpNet>,
-    /// The subnets that this machine routes. The tunnel delivers packets to its addresses there too.
+    /// The subnets that this machine routes, also as a standby. The tunnel delivers packets to its addresses there too.
     pub served: Vec<IpNet>,
     /// A UDP reply may leave the tunnel although the kernel has given it the CVLAN address.
     pub rewrites_sources: bool,
@@ -42,28 +47,24 @@ pub(super) struct ReplyRules<'a> {
     pub is_tracking: bool,
 }
 
-#[derive(Default)]
-struct Chains {
-    arrival: Vec<String>,
-    departure: Vec<String>,
-    tracking: Vec<String>,
-}
-
 impl ReplyRules<'_> {
-    /// Declares the sets. Their elements outlive a flush of the table. nft 1.0.6 cannot update a map by an IPv6 flow, so
-    /// `asked` has the last address that each client has sent to.
+    /// Declares the sets, whose dynamic elements outlive a flush of the table:
+    ///
+    /// - `outside`: each client with the UDP port that it has sent to. A set of flows would overflow on a name server.
+    /// - `asked`: the address that each client has last sent to. nft 1.0.6 cannot update a map with a longer IPv6 key.
+    /// - `accepted`: the same as `outside` for TCP servers on ephemeral ports, which look like clients after their SYN-ACK.
+    /// - `inside`: the UDP flows in the tunnel that could otherwise pass for such a client's.
     pub fn sets(&self, table: &str) -> String {
         let mut script = String::new();
         for (ip, address) in [("ip", "ipv4_addr"), ("ip6", "ipv6_addr")] {
-            let flow = format!("{address} . inet_service . inet_service");
-            let options =
-                format!("size {FLOWS_MAX}; flags dynamic,timeout; timeout {FLOW_TIMEOUT};");
+            let options = format!("size {ELEMENTS_MAX}; flags dynamic,timeout; timeout {TIMEOUT};");
             script += &format!(
                 "add set inet {table} clients_{ip} {{ type {address}; flags interval; }}
 flush set inet {table} clients_{ip}
+add set inet {table} outside_{ip} {{ type {address} . inet_service; {options} }}
 add map inet {table} asked_{ip} {{ type {address} : {address}; {options} }}
-add set inet {table} outside_{ip} {{ type {flow}; {options} }}
-add set inet {table} inside_{ip} {{ type {flow}; {options} }}\n"
+add set inet {table} accepted_{ip} {{ type {address} . inet_service; size {ELEMENTS_MAX}; flags dynamic,timeout; timeout {TCP_TIMEOUT}; }}
+add set inet {table} inside_{ip} {{ type {address} . inet_service . inet_service; {options} }}\n"
             );
             if let Some(clients) = prefixes(&self.state.clients, ip) {
                 script += &format!("add element inet {table} clients_{ip} {clients}\n");
@@ -74,102 +75,147 @@ add set inet {table} inside_{ip} {{ type {flow}; {options} }}\n"
 
     /// The first two hooks precede connection tracking and the reverse-path filter of firewalld.
     pub fn chains(&self) -> String {
-        let mut chains = Chains::default();
-        for ip in ["ip", "ip6"].into_iter().filter(|ip| prefixes(&self.state.clients, ip).is_some())
-        {
-            self.add_family(&mut chains, ip);
-        }
-
-        let ifname = self.ifname;
-        let from_outside = format!("iifname {{ \"{ifname}\", \"lo\" }} accept");
-        let base = |name: &str, hook: &str, skipped: &[&str], rules: &[String]| {
-            let mut lines = vec![format!("type {hook};")];
-            lines.extend(skipped.iter().map(|rule| (*rule).to_owned()));
-            lines.extend_from_slice(rules);
-            chain(name, &lines)
-        };
-        let to_tunnel = format!("oifname != \"{ifname}\" accept");
-        // Queries to the host's name servers enter the device too.
-        let dns = "meta l4proto { tcp, udp } th dport 53 accept";
-        let mut script = base(
-            "arrival",
-            "filter hook prerouting priority -305",
-            &[&from_outside],
-            &chains.arrival,
-        );
-        script += &base(
-            "departure",
-            "route hook output priority -305",
-            &[&to_tunnel, dns],
-            &chains.departure,
-        );
+        let mut script = chain("arrival", &self.arrival_rules());
+        script += &chain("departure", &self.departure_rules());
         if self.is_tracking {
-            let restore = [format!("ct mark {MARK:#x} meta mark 0 meta mark set {MARK:#x}")];
-            chains.tracking.extend(restore.clone());
-            // This follows destination NAT, which may lead a connection into the tunnel.
-            script += &base(
-                "tracked_arrival",
-                "filter hook prerouting priority -90",
-                &[&from_outside],
-                &chains.tracking,
-            );
-            script += &base(
-                "tracked_departure",
-                "route hook output priority -140",
-                &[&to_tunnel],
-                &restore,
-            );
+            let restore = format!("ct mark {MARK:#x} {}", set_mark());
+            let departure = [
+                "type route hook output priority -140;".to_owned(),
+                format!("oifname \"{}\" {restore}", self.ifname),
+            ];
+            script += &chain("tracked_arrival", &[self.tracking_rules(), vec![restore]].concat());
+            script += &chain("tracked_departure", &departure);
         }
         script
     }
 
-    fn add_family(&self, chains: &mut Chains, ip: &str) {
+    /// Marks a client's packets too, because a strict reverse-path filter would expect them on the tunnel.
+    fn arrival_rules(&self) -> Vec<String> {
         let ifname = self.ifname;
-        let mark = format!("meta mark 0 meta mark set {MARK:#x}");
-        let ranges = Vec::from_iter(self.state.ranges.iter().map(IpNet::trunc));
-        if let Some(ranges) = prefixes(&ranges, ip) {
-            chains.arrival.push(format!("{ip} saddr {ranges} accept"));
-            chains.tracking.push(format!("{ip} saddr {ranges} accept"));
-            chains.departure.push(format!("{ip} daddr {ranges} accept"));
+        let mut rules = vec!["type filter hook prerouting priority -305;".to_owned()];
+        for own in self.rewritten_addresses() {
+            let ip = family(own);
+            rules.push(format!(
+                "{ip} daddr {own} {ip} saddr @clients_{ip} {} update @inside_{ip} {{ {ip} saddr . udp sport . udp dport }}",
+                self.server_port("dport")
+            ));
         }
-
-        let from_client = format!("{ip} saddr @clients_{ip} fib saddr oifname \"{ifname}\"");
-        let request = format!("{ip} saddr . udp sport . udp dport");
-        let to_host = format!("{from_client} fib daddr type local");
-        chains.arrival.push(format!("{to_host} update @outside_{ip} {{ {request} }} update @asked_{ip} {{ {ip} saddr : {ip} daddr }}"));
-        chains.arrival.push(format!("{to_host} {mark}"));
-        chains.tracking.push(format!(
-            "ct direction original ct mark 0 {from_client} fib daddr oifname != \"{ifname}\" ct mark set {MARK:#x}"
-        ));
-
-        let rules = &mut chains.departure;
-        rules.push(format!("{ip} daddr != @clients_{ip} accept"));
-        let reply = format!("{ip} daddr . udp dport . udp sport");
-        for own in self.state.ranges.iter().map(IpNet::addr).filter(|own| family(*own) == ip) {
-            // The kernel chooses the source for a socket that is bound to no address. Nothing else tells its reply from
-            // a request, so this requires the ports of a server and of a client, and a flow that the tunnel has not seen.
-            if self.state.rewrites_sources {
-                let (first, last) = (self.ephemeral_ports.start(), self.ephemeral_ports.end());
-                let from_server =
-                    format!("{ip} saddr {own} udp sport != {first}-{last} udp dport >= 1024");
+        rules.extend(self.skip_tunnel());
+        for ip in FAMILIES {
+            let to_host = format!("{ip} saddr @clients_{ip} fib daddr type local");
+            // A well-known port that sends to an ephemeral one is a server.
+            for ports in [self.server_port("dport"), "udp sport >= 1024".to_owned()] {
                 rules.push(format!(
-                    "{from_server} {reply} @outside_{ip} {reply} != @inside_{ip} {ip} saddr set {ip} daddr map @asked_{ip}"
+                    "{ports} {to_host} update @outside_{ip} {{ {ip} saddr . udp dport }} \
+                     update @asked_{ip} {{ {ip} saddr : {ip} daddr }}"
                 ));
-                rules.push(format!("{from_server} update @inside_{ip} {{ {reply} }}"));
             }
-            rules.push(format!("{ip} saddr {own} accept"));
+            rules.push(format!("{to_host} fib saddr oifname \"{ifname}\" {}", set_mark()));
         }
-        rules.push(format!("{reply} @outside_{ip} {mark}"));
-        rules.extend(
-            prefixes(&self.state.served, ip).map(|served| format!("{ip} saddr {served} accept")),
-        );
-        let icmp = if ip == "ip" { "icmp" } else { "icmpv6" };
-        for kind in
-            ["tcp flags & (syn | ack) != syn".to_owned(), format!("{icmp} type != echo-request")]
-        {
-            rules.push(format!("{ip} daddr @clients_{ip} {kind} {mark}"));
-        }
+        rules
     }
+
+    /// The hook follows destination NAT, which may lead a connection into the tunnel.
+    fn tracking_rules(&self) -> Vec<String> {
+        let ifname = self.ifname;
+        let mut rules = vec!["type filter hook prerouting priority -90;".to_owned()];
+        rules.extend(self.skip_tunnel());
+        rules.extend(FAMILIES.map(|ip| {
+            format!(
+                "ct direction original ct mark 0 {ip} saddr @clients_{ip} fib saddr oifname \"{ifname}\" \
+                 fib daddr oifname != \"{ifname}\" ct mark set {MARK:#x}"
+            )
+        }));
+        rules
+    }
+
+    fn departure_rules(&self) -> Vec<String> {
+        let mut rules = vec![
+            "type route hook output priority -305;".to_owned(),
+            format!("oifname != \"{}\" accept", self.ifname),
+            // Queries to the host's name servers enter the device too.
+            "meta l4proto { tcp, udp } th dport 53 accept".to_owned(),
+        ];
+        rules.extend(FAMILIES.map(|ip| format!("{ip} daddr != @clients_{ip} accept")));
+        rules.extend(accept("daddr", &self.state.ranges));
+
+        // The kernel chooses the source for a socket that is bound to no address. Nothing else tells its reply from a
+        // request, so this requires the ports of a server and of a client, and a flow that the tunnel has not seen.
+        for own in self.rewritten_addresses() {
+            let ip = family(own);
+            let from_server =
+                format!("{ip} saddr {own} {} udp dport >= 1024", self.server_port("sport"));
+            let flow = format!("{ip} daddr . udp dport . udp sport");
+            rules.push(format!(
+                "{from_server} {ip} daddr . udp sport @outside_{ip} {flow} != @inside_{ip} \
+                 {ip} saddr set {ip} daddr map @asked_{ip}"
+            ));
+            rules.push(format!("{from_server} update @inside_{ip} {{ {flow} }}"));
+        }
+        let own = self.state.ranges.iter().map(|own| IpNet::from(own.addr()));
+        rules.extend(accept("saddr", &Vec::from_iter(own)));
+
+        let mark = set_mark();
+        rules.extend(FAMILIES.map(|ip| format!("{ip} daddr . udp sport @outside_{ip} {mark}")));
+        rules.extend(accept("saddr", &self.state.served));
+        rules.push("tcp flags & (syn | ack) == syn accept".to_owned());
+        let ephemeral = format!("{}-{}", self.ephemeral_ports.start(), self.ephemeral_ports.end());
+        for ip in FAMILIES {
+            let client = format!("{ip} daddr . tcp sport");
+            for is_accepted in
+                ["tcp flags & syn == syn".to_owned(), format!("{client} @accepted_{ip}")]
+            {
+                rules.push(format!("tcp sport {ephemeral} {is_accepted} update @accepted_{ip} {{ {client} }} {mark}"));
+            }
+        }
+        let server = format!("tcp sport != {ephemeral}");
+        let replies = [
+            &server,
+            "tcp flags & rst == rst",
+            "icmp type != echo-request",
+            "icmpv6 type != echo-request",
+        ];
+        rules.extend(replies.map(|reply| format!("{reply} {mark}")));
+        rules
+    }
+
+    fn skip_tunnel(&self) -> impl Iterator<Item = String> {
+        let devices = format!("iifname {{ \"{}\", \"lo\" }} accept", self.ifname);
+        accept("saddr", &self.state.ranges).chain([devices])
+    }
+
+    fn rewritten_addresses(&self) -> impl Iterator<Item = IpAddr> {
+        self.state.ranges.iter().map(IpNet::addr).filter(|_| self.state.rewrites_sources)
+    }
+
+    fn server_port(&self, field: &str) -> String {
+        format!("udp {field} != {}-{}", self.ephemeral_ports.start(), self.ephemeral_ports.end())
+    }
+}
+
+/// Renders a script that marks new connections while the routes are blocked, so that they miss the rules for replies.
+pub(in crate::cvland) fn blocked_script(table: &str, clients: &[IpNet]) -> String {
+    let hook = "type route hook output priority 300;";
+    let mut rules = vec![hook.to_owned()];
+    rules.extend(FAMILIES.into_iter().filter_map(|ip| {
+        let clients = prefixes(clients, ip)?;
+        Some(format!("{ip} daddr {clients} tcp flags & (syn | ack) == syn meta mark < 2 meta mark set {SYN_MARK:#x}"))
+    }));
+    let name = "connecting";
+    format!(
+        "add table inet {table}\nadd chain inet {table} {name} {{ {hook} }}\nflush chain inet {table} {name}\ntable inet {table} {{\n{}}}\n",
+        chain(name, &rules)
+    )
+}
+
+/// A mark of another program stays.
+fn set_mark() -> String {
+    format!("meta mark 0 meta mark set {MARK:#x}")
+}
+
+fn accept(field: &str, all: &[IpNet]) -> impl Iterator<Item = String> {
+    let rule = move |ip| Some(format!("{ip} {field} {} accept", prefixes(all, ip)?));
+    FAMILIES.into_iter().filter_map(rule)
 }
 
 /// The prefixes of one family as a set; `None` if there are none.

@@ -100,6 +100,7 @@ fn check_limits(
         let text = format!("{name} has more routes of its own than it can report");
         return (limits.local.len() < limits.local_count as usize).then(|| doubtful(text, remedy));
     };
-    let text = format!("{name} sends packets for {part} to its own network, outside the tunnel");
+    let text =
+        format!("{name} has its own route for {part}, so those packets stay outside the tunnel");
     Some(if covers(&local) { broken(text, remedy) } else { doubtful(text, remedy) })
 }
