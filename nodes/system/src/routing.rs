@@ -44,8 +44,8 @@ pub struct RoutingPlan {
     /// Internet routes, with an exception for each route of the machine that may bypass the exit node. Empty if no
     /// exit node is used.
     pub internet: BTreeMap<IpNet, RouteTarget>,
-    /// The routes with which another VPN covers the internet. The main table then precedes `internet` in their family.
-    pub full_tunnel: Vec<IpNet>,
+    /// The prefixes for which the main table precedes `internet`, as long as it has their route.
+    pub deferred: BTreeSet<IpNet>,
     /// The part of [`Self::blocked_routes`] that covers the CVLAN's subnets.
     pub fallback: BTreeMap<IpNet, RouteTarget>,
     /// Addresses of the device whose packets enter the tunnel even without a route.

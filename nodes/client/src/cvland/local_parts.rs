@@ -7,6 +7,7 @@ use cvlan_base::sync::ROUTE_LIMITS_MAX;
 use cvlan_link::local::Warning;
 use cvlan_proto::v1;
 use cvlan_system::host_routes::{RouteOrigin, RouteScope};
+use cvlan_system::routing::RouteTarget;
 use cvlan_tunnel::{AcceptedRoutes, Conflict, LocalPart, Tunnel};
 use ipnet::IpNet;
 use std::collections::{BTreeMap, BTreeSet};
@@ -36,6 +37,19 @@ impl<T: Tunnel> Daemon<T> {
         let ranges = || self.config.iter().flat_map(|config| &config.addresses);
         gateways.retain(|gateway| ranges().any(|range| range.contains(gateway)));
         RouteScope { subnets: subnets.collect(), has_exit: self.routes.exit.is_some(), gateways }
+    }
+
+    /// The local parts on physical networks that contain no longer route of the CVLAN.
+    pub(super) fn undivided_local_parts(&self) -> Vec<IpNet> {
+        let (parts, routes) = (self.tunnel.local_parts(), self.tunnel.routes());
+        let is_undivided = |part: &IpNet| {
+            let mut inside = routes.range(*part..).take_while(|(prefix, _)| part.contains(*prefix));
+            inside.all(|(_, target)| *target == RouteTarget::Outside)
+        };
+        let physical = parts
+            .iter()
+            .filter(|it| it.subnet.prefix_len() > 0 && it.route.origin > RouteOrigin::Internal);
+        physical.map(|part| part.route.prefix).filter(is_undivided).collect()
     }
 
     /// One warning for each subnet and each kind of network, so that a hostile route cannot hide among those of pods.

@@ -89,8 +89,9 @@ fn announced_routes_take_nothing_from_peers_or_an_exit_node() {
     wait_for("that VPN's route", || device(&a.netns, "200::9") == "vpn");
     assert_eq!(["203.0.113.9", "2001:db8::9"].map(|to| device(&a.netns, to)), ["cvlan0"; 2]);
     daemon_a.kill();
+    run("ip route delete 200::/7");
     run_service_block(&a);
-    for to in ["203.0.113.9", "10.77.0.2", "2001:db8::9", "fd77::2"] {
+    for to in ["200::9", "203.0.113.9", "10.77.0.2", "2001:db8::9", "fd77::2"] {
         assert_eq!(device(&a.netns, to), "", "{to}");
     }
 }

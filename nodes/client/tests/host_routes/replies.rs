@@ -246,7 +246,8 @@ fn a_containers_published_port_replies_to_the_desk() {
         nft 'table inet docker { chain ports { type nat hook prerouting priority -100
           iifname lan meta l4proto { tcp, udp } th dport 7000 dnat ip to 172.17.0.2
           iifname lan meta l4proto { tcp, udp } th dport 7000 dnat ip6 to fd17::2; }
-          chain out { type nat hook postrouting priority 100; iifname docker0 masquerade; }; }'",
+          chain out { type nat hook postrouting priority 100; iifname docker0 masquerade; }
+          chain calico { type filter hook prerouting priority -300; iifname docker0 meta mark set 0x40000; }; }'",
     );
     output(
         &container,
@@ -263,6 +264,31 @@ fn a_containers_published_port_replies_to_the_desk() {
         let outbound = Ends::new(own, DESK[family]);
         assert!(outbound.connect(&container).is_none() && !outbound.echoes_datagram(&container));
     }
+}
+
+/// The host's own NAT gives connections in the tunnel its LAN address, and leads a service's address to the next node.
+#[test]
+fn translated_connections_keep_their_path() {
+    let Some((a, b, daemon_a, daemon_b)) = connected().filter(|_| has_nft()) else { return };
+    let lan = join_office(&a);
+    output(
+        &a.netns,
+        "ip route add 10.5.2.0/24 via 10.5.1.1
+        nft 'table ip own { chain in { type nat hook prerouting priority -100; iifname cvlan0 tcp dport 7000 dnat to 10.5.1.7; }
+          chain services { type nat hook output priority -100; ip daddr 10.5.43.1 dnat to 10.5.2.9; }
+          chain out { type nat hook postrouting priority 100; masquerade; }; }'",
+    );
+    a.netns.wait_until_reachable("10.77.0.2");
+    let remote = Lan::new(&b.netns);
+    remote.join("10.5.6.1/24");
+    [&a.netns, &b.netns, &lan.there].into_iter().for_each(serve_echo);
+    let peer = b.peer(daemon_b.public_key(), &["192.0.2.2:51820"]);
+    daemon_a.apply_config(routed(&a, &peer, (&OFFICE, &[]), false));
+    wait_for("the rules", || output(&a.netns, "nft list ruleset").contains("ct status dnat"));
+
+    assert_echoes(&Ends::new("10.5.1.7", "10.5.6.1").wait_for_session(&a.netns));
+    assert_echoes(&Ends::new("10.5.6.1", "10.77.0.1").wait_for_session(&b.netns));
+    assert_echoes(&Ends::new("0.0.0.0", "10.5.43.1").wait_for_session(&a.netns));
 }
 
 /// `b` forwards the packets of another office, and the desk's VLAN is behind `b` too. Both reach the same address of `a`.

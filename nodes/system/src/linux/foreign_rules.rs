@@ -3,6 +3,7 @@
 //! The kernel puts a rule without a priority directly before the first existing one. A VPN such as wg-quick would thus
 //! take the CVLAN's packets if it starts later. Its rules move to the place that they get if it starts first.
 
+use super::deferred_rules;
 use super::netlink::{DEFAULT, MAIN, Netlink};
 use crate::routing::{RouteTarget, RoutingPlan, ShadowedRoute};
 use ipnet::IpNet;
@@ -74,7 +75,8 @@ pub(super) fn exempt_transports(netlink: &Netlink, ipv6: bool) -> io::Result<()>
     };
     let has_exit = rules.iter().any(is_reverse_path);
     let mut missing = if has_exit { transport_marks(&rules) } else { BTreeSet::new() };
-    for rule in own.filter(|rule| !is_inverted(rule)) {
+    for rule in own.filter(|rule| !is_inverted(rule) && deferred_rules::read_prefix(rule).is_none())
+    {
         if mark_of(rule).is_some_and(|mark| !missing.remove(&mark)) {
             netlink.change(Message::DelRule(rule.clone()), 0)?;
         }

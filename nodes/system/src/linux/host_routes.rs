@@ -29,17 +29,23 @@ pub(crate) fn read_host_routes(
     let mut feed = RouteFeed::open(ifname)?;
     let netlink = Netlink::open()?;
     let mut links = PhysicalLinks::read(&netlink)?;
-    let mut found = Vec::new();
+    // The routes of addresses have their own limit, so that a routing daemon cannot displace the machine's LANs.
+    let (mut on_link, mut routed) = (Vec::new(), Vec::new());
     feed.visit_routes(|route| {
         if route.protocol == RouteProtocol::Dhcp {
             links.unlabelled.remove(&route.interface);
         }
         let is_foreign = !route.is_conditional && !is_tunnel_table(route.table);
+        let found = if route.next_hop.is_none() && route.protocol == RouteProtocol::Kernel {
+            &mut on_link
+        } else {
+            &mut routed
+        };
         if is_foreign && scope.includes(route) && found.len() < HOST_ROUTES_MAX {
             found.push(*route);
         }
     })?;
-    if found.len() == HOST_ROUTES_MAX {
+    if routed.len() == HOST_ROUTES_MAX {
         tracing::warn!(
             "the machine has more than {HOST_ROUTES_MAX} routes, so the tunnel may take the packets \
              of some; limit its subnets with `cvlancli set --accept-routes PREFIXES`"
@@ -52,7 +58,7 @@ pub(crate) fn read_host_routes(
         route.table == MAIN
             || sample.and_then(|to| netlink.table_bypassing(0, to, MARK)) == Some(route.table)
     };
-    let routes = found.iter().filter(is_used).map(|route| HostRoute {
+    let routes = on_link.iter().chain(&routed).filter(is_used).map(|route| HostRoute {
         prefix: route.prefix,
         next_hop: route.next_hop,
         origin: links.classify(route),

@@ -6,6 +6,7 @@ use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
 mod conntrack;
+mod deferred_rules;
 mod dns_device;
 mod dns_rules;
 mod file_watch;

@@ -86,6 +86,8 @@ pub(crate) enum RuleSelector {
     Marked(u32),
     /// Packets with this source address.
     Source(IpAddr),
+    /// Packets for this prefix. The rule has a mark, which its mask hides.
+    Destination(IpNet),
     /// Packets from this address to its network.
     OnLink(IpNet),
     /// Packets with this source address and exactly this mark.
@@ -567,6 +569,15 @@ fn rule_message(rule: &Rule, ipv6: bool) -> RuleMessage {
         RuleSelector::Source(address) => {
             message.header.src_len = IpNet::from(*address).prefix_len();
             message.attributes.push(RuleAttribute::Source(*address));
+        }
+        RuleSelector::Destination(prefix) => {
+            message.header.dst_len = prefix.prefix_len();
+            let destination = RuleAttribute::Destination(prefix.network());
+            message.attributes.extend([
+                destination,
+                RuleAttribute::FwMark(1),
+                RuleAttribute::FwMask(0),
+            ]);
         }
         RuleSelector::OnLink(own) => {
             (message.header.src_len, message.header.dst_len) =

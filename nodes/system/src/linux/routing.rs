@@ -11,6 +11,7 @@
 //!  rule 5181  replies to the tunnel     ─► main ┐ only with an exit node, which serves others over its own network
 //!             packets out of the device ─► main ┘
 //!  rule 5182  all packets               ─► main without its default route, while the machine's networks are unknown
+//!             other VPNs' public routes ─► see `deferred_rules.rs`
 //!  rule 5183  all packets               ─► TABLE_INTERNET: the exit node, or else the plan's blocked routes
 //!  rule 32766 all packets               ─► main: the range, if no other network overlaps it
 //! ```
@@ -21,6 +22,7 @@
 //! Rules 5181 to 5183 outlive the device. Their packets are rejected until the device is back, or until
 //! [`release_rules`]. Older versions empty both tables when they start, so a rollback leaves no stale route.
 
+use super::deferred_rules;
 use super::dns_rules::{CaptureRouting, response_rule};
 use super::foreign_rules;
 use super::forwarding_rules;
@@ -270,13 +272,15 @@ impl DeviceRouting {
         let awaits_network = self.plan.local.is_empty() && !desired.is_empty();
         for_families(|ipv6| {
             // With an exit node, the main table would give the internet to any route that DHCP announces.
-            let prefers_main =
-                !has_exit || self.plan.full_tunnel.iter().any(|it| it.addr().is_ipv6() == ipv6);
+            let prefers_main = !has_exit || self.plan.deferred.len() > deferred_rules::RULES_MAX;
             let routes = self.table_set(table, desired, ipv6);
             if has_exit || awaits_network {
                 let [reverse_path, from_device, main] = exit_rules(&self.ifname, self.port);
                 self.netlink.rule_add(&reverse_path, ipv6)?;
                 self.netlink.rule_add(&from_device, ipv6)?;
+                if has_exit {
+                    deferred_rules::set(&self.netlink, &self.plan.deferred, ipv6)?;
+                }
                 match prefers_main {
                     true => self.netlink.rule_add(&main, ipv6)?,
                     false => self.netlink.rule_remove(&main, ipv6)?,
@@ -442,6 +446,7 @@ fn exit_rules_remove(netlink: &Netlink, ifname: &str, port: u16, ipv6: bool) -> 
     // All tunnels of a host share the last rule. A tunnel that used no exit node leaves it alone.
     if netlink.rule_delete(&reverse_path, ipv6)? {
         netlink.rule_remove(&local_networks, ipv6)?;
+        deferred_rules::set(netlink, &BTreeSet::new(), ipv6)?;
     }
     netlink.rule_remove(&from_device, ipv6)
 }

@@ -11,9 +11,6 @@ use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use std::collections::{BTreeMap, BTreeSet};
 use std::iter::successors;
 
-/// OpenVPN covers the internet with prefixes such as 0.0.0.0/1 and 2000::/4.
-const FULL_TUNNEL_PREFIX_LEN_MAX: u8 = 4;
-
 impl AddressPlan {
     /// The two /1 routes lead into the tunnel, and the kernel removes them with the TUN device. The
     /// default route then applies and drops packets, so nothing leaks.
@@ -36,9 +33,11 @@ impl AddressPlan {
         }
 
         let main = || host.routes.iter().filter(|route| route.is_in_main);
-        routing
-            .full_tunnel
-            .extend(main().filter(|it| is_full_tunnel(it)).map(|route| route.prefix));
+        // An exception would lead to the default route once another VPN has withdrawn its route.
+        let internal = main().filter(|it| it.origin == RouteOrigin::Internal);
+        let public =
+            internal.map(|route| route.prefix).filter(|it| it.prefix_len() > 0 && !is_private(*it));
+        routing.deferred.extend(public);
         let mut outside = Vec::from_iter(host_local_ranges().chain(host.tailnet.prefixes()));
         for route in main().filter(|route| bypasses_exit(route, host)) {
             outside.push(route.prefix);
@@ -71,20 +70,9 @@ impl AddressPlan {
 
 /// An exit node forwards no private addresses, so any route may take those.
 fn bypasses_exit(route: &HostRoute, host: &HostNetwork) -> bool {
-    is_private(route.prefix)
-        || match route.origin {
-            RouteOrigin::Internal => route.prefix.prefix_len() > FULL_TUNNEL_PREFIX_LEN_MAX,
-            RouteOrigin::Connected | RouteOrigin::Static => {
-                !host.is_strict && !is_internet_wide(route.prefix)
-            }
-            RouteOrigin::Announced => false,
-        }
-}
-
-/// Such a route gets no exception, which would lead to the default route once that VPN has stopped.
-fn is_full_tunnel(route: &HostRoute) -> bool {
-    route.origin == RouteOrigin::Internal
-        && route.interface.is_some()
-        && (1..=FULL_TUNNEL_PREFIX_LEN_MAX).contains(&route.prefix.prefix_len())
-        && !is_private(route.prefix)
+    let is_trusted = match route.origin {
+        RouteOrigin::Internal | RouteOrigin::Announced => false,
+        RouteOrigin::Connected | RouteOrigin::Static => !host.is_strict,
+    };
+    is_private(route.prefix) || is_trusted && !is_internet_wide(route.prefix)
 }

@@ -150,6 +150,7 @@ impl<T: Tunnel> Daemon<T> {
             ranges,
             clients: self.reply_clients(),
             served: self.routes.served_subnets().collect(),
+            local: self.undivided_local_parts(),
             rewrites_sources: self.origin_max() > RouteOrigin::Connected,
         })
     }

@@ -3,12 +3,9 @@
 //! A host in a routed subnet may reach this machine outside the tunnel, for example from the next VLAN. The routes would
 //! send the reply into the tunnel. These rules give it the mark of the tunnel's own packets, which skips those routes.
 //!
-//! ```text
-//!  TCP and ICMP from an address outside the CVLAN   a reply by its port, its flags or its type
-//!  UDP                                              a reply if its destination has recently sent to its source port
-//!  forwarded packets, and a subnet router's own     a reply by connection tracking
-//! ```
-//! One `ct` expression would make the kernel track all connections of the host, so only a host that does so anyway gets one.
+//! Connection tracking tells a reply exactly, also through NAT. But one `ct` expression makes the kernel track all
+//! connections of the host, so a host that does not do so anyway gets stateless rules instead.
+//!
 //! The machine's own connections never get the mark, even from a bound socket, or if they are older than the route.
 
 use super::syntax::{chain, family};
@@ -35,6 +32,8 @@ pub(super) struct ReplyState {
     pub clients: Vec<IpNet>,
     /// The subnets that this machine routes, also as a standby. The tunnel delivers packets to its addresses there too.
     pub served: Vec<IpNet>,
+    /// The parts of subnets that the machine reaches by its own routes.
+    pub local: Vec<IpNet>,
     /// A UDP reply may leave the tunnel although the kernel has given it the CVLAN address.
     pub rewrites_sources: bool,
 }
@@ -76,17 +75,14 @@ add set inet {table} inside_{ip} {{ type {address} . inet_service . inet_service
     /// The first two hooks precede connection tracking and the reverse-path filter of firewalld.
     pub fn chains(&self) -> String {
         let mut script = chain("arrival", &self.arrival_rules());
-        script += &chain("departure", &self.departure_rules());
+        let mut departure = self.rewrite_rules();
         if self.is_tracking {
-            let restore = format!("ct mark {MARK:#x} {}", set_mark());
-            let departure = [
-                "type route hook output priority -140;".to_owned(),
-                format!("oifname \"{}\" {restore}", self.ifname),
-            ];
-            script += &chain("tracked_arrival", &[self.tracking_rules(), vec![restore]].concat());
-            script += &chain("tracked_departure", &departure);
+            script += &chain("tracked_arrival", &self.tracked_arrival_rules());
+            script += &chain("tracked_departure", &self.tracked_departure_rules());
+        } else {
+            departure.extend(self.stateless_rules());
         }
-        script
+        script + &chain("departure", &departure)
     }
 
     /// Marks a client's packets too, because a strict reverse-path filter would expect them on the tunnel.
@@ -116,29 +112,69 @@ add set inet {table} inside_{ip} {{ type {address} . inet_service . inet_service
     }
 
     /// The hook follows destination NAT, which may lead a connection into the tunnel.
-    fn tracking_rules(&self) -> Vec<String> {
+    fn tracked_arrival_rules(&self) -> Vec<String> {
         let ifname = self.ifname;
         let mut rules = vec!["type filter hook prerouting priority -90;".to_owned()];
         rules.extend(self.skip_tunnel());
-        rules.extend(FAMILIES.map(|ip| {
-            format!(
-                "ct direction original ct mark 0 {ip} saddr @clients_{ip} fib saddr oifname \"{ifname}\" \
-                 fib daddr oifname != \"{ifname}\" ct mark set {MARK:#x}"
-            )
-        }));
+        rules.extend(accept("daddr", &self.state.ranges));
+        for ip in FAMILIES {
+            let request = format!(
+                "ct direction original {ip} saddr @clients_{ip} fib saddr oifname \"{ifname}\" fib daddr oifname != \"{ifname}\""
+            );
+            if let Some(served) = prefixes(&self.state.served, ip) {
+                rules.push(format!(
+                    "ct original {ip} daddr {served} {request} ct mark 0 ct mark set {MARK:#x}"
+                ));
+            }
+            rules.push(format!("{request} {}", set_mark()));
+            // Another program's mark is replaced, because the reply would be lost in the tunnel.
+            let replies = self.tracked_replies(ip).into_iter();
+            rules.extend(replies.map(|reply| {
+                format!("{reply} fib daddr . mark oifname \"{ifname}\" meta mark set {MARK:#x}")
+            }));
+        }
         rules
     }
 
-    fn departure_rules(&self) -> Vec<String> {
+    /// The hook follows other programs' marks and NAT. The output interface is still that of the first lookup.
+    fn tracked_departure_rules(&self) -> Vec<String> {
+        let mut rules = self.departure_head(-90);
+        for ip in FAMILIES {
+            // The mark of a UDP socket may keep another VPN's packets out of its own tunnel.
+            for reply in self.tracked_replies(ip) {
+                rules.push(format!("{reply} meta l4proto != udp meta mark set {MARK:#x}"));
+                rules.push(format!("{reply} {}", set_mark()));
+            }
+            // A Kubernetes service in a routed subnet gives the socket the CVLAN address, and then leads to a pod.
+            rules.extend(prefixes(&self.state.local, ip).map(|local| {
+                format!("ct direction original ct status dnat {ip} daddr {local} meta mark set {MARK:#x}")
+            }));
+        }
+        rules
+    }
+
+    /// The tunnel delivers packets only to the CVLAN addresses and the served subnets, so only the latter need a mark.
+    fn tracked_replies(&self, ip: &str) -> [String; 2] {
+        let own = self.state.ranges.iter().map(|own| IpNet::from(own.addr()));
+        let tunneled = prefixes(&Vec::from_iter(own.chain(self.state.served.iter().copied())), ip);
+        let is_outside =
+            tunneled.map(|all| format!("ct original {ip} daddr != {all}")).unwrap_or_default();
+        [is_outside, format!("ct mark {MARK:#x}")]
+            .map(|it| format!("ct direction reply {ip} daddr @clients_{ip} {it}"))
+    }
+
+    fn departure_head(&self, priority: i32) -> Vec<String> {
         let mut rules = vec![
-            "type route hook output priority -305;".to_owned(),
+            format!("type route hook output priority {priority};"),
             format!("oifname != \"{}\" accept", self.ifname),
-            // Queries to the host's name servers enter the device too.
-            "meta l4proto { tcp, udp } th dport 53 accept".to_owned(),
         ];
         rules.extend(FAMILIES.map(|ip| format!("{ip} daddr != @clients_{ip} accept")));
         rules.extend(accept("daddr", &self.state.ranges));
+        rules
+    }
 
+    fn rewrite_rules(&self) -> Vec<String> {
+        let mut rules = self.departure_head(-305);
         // The kernel chooses the source for a socket that is bound to no address. Nothing else tells its reply from a
         // request, so this requires the ports of a server and of a client, and a flow that the tunnel has not seen.
         for own in self.rewritten_addresses() {
@@ -152,12 +188,18 @@ add set inet {table} inside_{ip} {{ type {address} . inet_service . inet_service
             ));
             rules.push(format!("{from_server} update @inside_{ip} {{ {flow} }}"));
         }
+        rules
+    }
+
+    /// A packet from an address outside the CVLAN is a reply by its ports, its flags or its type.
+    fn stateless_rules(&self) -> Vec<String> {
+        // Queries to the host's name servers enter the device too.
+        let mut rules = vec!["meta l4proto { tcp, udp } th dport 53 accept".to_owned()];
         let own = self.state.ranges.iter().map(|own| IpNet::from(own.addr()));
         rules.extend(accept("saddr", &Vec::from_iter(own)));
 
         let mark = set_mark();
         rules.extend(FAMILIES.map(|ip| format!("{ip} daddr . udp sport @outside_{ip} {mark}")));
-        rules.extend(accept("saddr", &self.state.served));
         rules.push("tcp flags & (syn | ack) == syn accept".to_owned());
         let ephemeral = format!("{}-{}", self.ephemeral_ports.start(), self.ephemeral_ports.end());
         for ip in FAMILIES {
