@@ -271,20 +271,28 @@ fn a_containers_published_port_replies_to_the_desk() {
 fn translated_connections_keep_their_path() {
     let Some((a, b, daemon_a, daemon_b)) = connected().filter(|_| has_nft()) else { return };
     let lan = join_office(&a);
-    output(
-        &a.netns,
-        "ip route add 10.5.2.0/24 via 10.5.1.1
-        nft 'table ip own { chain in { type nat hook prerouting priority -100; iifname cvlan0 tcp dport 7000 dnat to 10.5.1.7; }
-          chain services { type nat hook output priority -100; ip daddr 10.5.43.1 dnat to 10.5.2.9; }
-          chain out { type nat hook postrouting priority 100; masquerade; }; }'",
-    );
-    a.netns.wait_until_reachable("10.77.0.2");
+    output(&a.netns, "ip route add 10.5.2.0/24 via 10.5.1.1; sysctl -w net.ipv4.ip_forward=1");
+    lan.others(&["10.5.4.9/32"]);
     let remote = Lan::new(&b.netns);
     remote.join("10.5.6.1/24");
     [&a.netns, &b.netns, &lan.there].into_iter().for_each(serve_echo);
     let peer = b.peer(daemon_b.public_key(), &["192.0.2.2:51820"]);
     daemon_a.apply_config(routed(&a, &peer, (&OFFICE, &[]), false));
+    let listener = inside(&a.netns, || TcpListener::bind(("10.5.1.7", PORT + 1)).unwrap());
+    let mut ends = Ends::new("10.5.4.9", "10.5.1.7");
+    ends.to.set_port(PORT + 1);
+    let mut older = ends.wait_for_session(&lan.there);
+    output(
+        &a.netns,
+        "nft 'table ip own { chain in { type nat hook prerouting priority -100; iifname cvlan0 tcp dport 7000 dnat to 10.5.1.7; }
+          chain services { type nat hook output priority -100; ip daddr 10.5.43.1 dnat to 10.5.2.9; }
+          chain out { type nat hook postrouting priority 100; oifname cvlan0 masquerade; }; }'",
+    );
     wait_for("the rules", || output(&a.netns, "nft list ruleset").contains("ct status dnat"));
+
+    // Tracking has begun in the middle of this session.
+    listener.accept().unwrap().0.write_all(b"x").unwrap();
+    older.read_exact(&mut [0]).unwrap();
 
     assert_echoes(&Ends::new("10.5.1.7", "10.5.6.1").wait_for_session(&a.netns));
     assert_echoes(&Ends::new("10.5.6.1", "10.77.0.1").wait_for_session(&b.netns));

@@ -57,6 +57,14 @@ impl TableWatch {
         self.wait(names_chain).await;
     }
 
+    /// Waits until any table has changed. It discards the notifications, so this watch can serve nothing else. Cancel-safe.
+    pub async fn ruleset_changed(&self) {
+        let Some(socket) = &self.socket else { return std::future::pending().await };
+        if super::watch::drain(socket).await.is_err() {
+            std::future::pending::<()>().await;
+        }
+    }
+
     /// Folds each burst of the table's notifications, until the result is true.
     async fn wait(&self, fold: impl Fn(bool, &[u8]) -> bool) -> RuleLoss {
         if let Some(socket) = &self.socket

@@ -69,7 +69,7 @@ pub(super) fn subscribe(groups: u32) -> io::Result<OwnedFd> {
 }
 
 /// Waits for a message and discards all queued ones. The caller rereads the state from the system.
-async fn drain(socket: &AsyncFd<OwnedFd>) -> io::Result<()> {
+pub(super) async fn drain(socket: &AsyncFd<OwnedFd>) -> io::Result<()> {
     let mut buffer = [0u8; 4096];
     let mut ready = socket.readable().await?;
     loop {

@@ -25,7 +25,7 @@ use cvlan_system::interfaces::Interfaces;
 use cvlan_system::network_watch::{NetworkWatch, Watch};
 use cvlan_system::packet_filter::{
     FilterError, FilterTable, PacketFilter, RuleLoss, TableWatch, delete_connections,
-    ephemeral_ports, filter_ignores_marks, is_tracking_connections,
+    ephemeral_ports, filter_ignores_marks, is_forwarding, is_tracking_connections,
 };
 use cvlan_tunnel::Tunnel;
 use ipnet::IpNet;
@@ -53,6 +53,9 @@ pub struct HostGuard {
     ifname: String,
     table: FilterTable,
     table_watch: TableWatch,
+    /// A new NAT rule ends the stateless rules for replies, which precede NAT.
+    ruleset_watch: TableWatch,
+    is_stateless: bool,
     network: Watch,
     state: watch::Receiver<GuardedState>,
     capture: watch::Receiver<CaptureReport>,
@@ -77,6 +80,8 @@ impl<T: Tunnel> Daemon<T> {
         let mut guard = HostGuard {
             ifname: self.ifname.clone(),
             table_watch: TableWatch::new(table.name()),
+            ruleset_watch: TableWatch::new(table.name()),
+            is_stateless: false,
             table,
             network: Watch::with_routes(),
             state: self.host_guard.state.subscribe(),
@@ -169,6 +174,7 @@ impl HostGuard {
                     self.reload_reported_until = None;
                 }
                 () = self.network.changed() => {}
+                () = self.ruleset_watch.ruleset_changed(), if self.is_stateless => {}
             }
             self.reconcile().await;
         }
@@ -250,15 +256,17 @@ impl HostGuard {
             dns_servers: &dns_servers,
             interfaces: &interfaces,
         };
-        let replies = ReplyRules {
+        let replies = (!state.replies.clients.is_empty()).then(|| ReplyRules {
             ifname: &self.ifname,
             state: &state.replies,
             ephemeral_ports: ephemeral_ports(),
             is_tracking: !networks.is_empty()
                 || !state.replies.served.is_empty()
                 || is_tracking_connections(),
-        };
-        let replies = Some(&replies).filter(|_| !state.replies.clients.is_empty());
+            is_forwarding: is_forwarding(false) || is_forwarding(true),
+        });
+        let replies = replies.as_ref();
+        self.is_stateless = replies.is_some_and(|it| !it.is_tracking);
         let script = rules.script(self.table.name(), replies);
         if script == self.script && self.table.rules().await.is_ok_and(|now| now == self.listing) {
             return Ok(());

@@ -44,6 +44,7 @@ pub(super) struct ReplyRules<'a> {
     pub ephemeral_ports: RangeInclusive<u16>,
     /// The kernel tracks connections for other rules.
     pub is_tracking: bool,
+    pub is_forwarding: bool,
 }
 
 impl ReplyRules<'_> {
@@ -79,6 +80,7 @@ add set inet {table} inside_{ip} {{ type {address} . inet_service . inet_service
         if self.is_tracking {
             script += &chain("tracked_arrival", &self.tracked_arrival_rules());
             script += &chain("tracked_departure", &self.tracked_departure_rules());
+            script += &self.service_chain();
         } else {
             departure.extend(self.stateless_rules());
         }
@@ -93,14 +95,14 @@ add set inet {table} inside_{ip} {{ type {address} . inet_service . inet_service
             let ip = family(own);
             rules.push(format!(
                 "{ip} daddr {own} {ip} saddr @clients_{ip} {} update @inside_{ip} {{ {ip} saddr . udp sport . udp dport }}",
-                self.server_port("dport")
+                self.server_port("udp dport")
             ));
         }
         rules.extend(self.skip_tunnel());
         for ip in FAMILIES {
             let to_host = format!("{ip} saddr @clients_{ip} fib daddr type local");
             // A well-known port that sends to an ephemeral one is a server.
-            for ports in [self.server_port("dport"), "udp sport >= 1024".to_owned()] {
+            for ports in [self.server_port("udp dport"), "udp sport >= 1024".to_owned()] {
                 rules.push(format!(
                     "{ports} {to_host} update @outside_{ip} {{ {ip} saddr . udp dport }} \
                      update @asked_{ip} {{ {ip} saddr : {ip} daddr }}"
@@ -145,18 +147,58 @@ add set inet {table} inside_{ip} {{ type {address} . inet_service . inet_service
                 rules.push(format!("{reply} meta l4proto != udp meta mark set {MARK:#x}"));
                 rules.push(format!("{reply} {}", set_mark()));
             }
-            // A Kubernetes service in a routed subnet gives the socket the CVLAN address, and then leads to a pod.
-            rules.extend(prefixes(&self.state.local, ip).map(|local| {
-                format!("ct direction original ct status dnat {ip} daddr {local} meta mark set {MARK:#x}")
-            }));
         }
+        rules.extend(self.service_connections().map(|it| format!("{it} meta mark set {MARK:#x}")));
+
+        // If tracking began in the middle of a session, as when Docker starts, the server may have sent first.
+        rules.extend(
+            FAMILIES
+                .map(|ip| {
+                    self.tunneled_destinations(ip).map(|all| format!("{ip} saddr {all} accept"))
+                })
+                .into_iter()
+                .flatten(),
+        );
+        let from_server = format!("{} tcp flags & syn == 0", self.server_port("tcp sport"));
+        rules.push(format!(
+            "ct direction original ct status & (snat | dnat) == 0 {from_server} {}",
+            set_mark()
+        ));
         rules
     }
 
-    /// The tunnel delivers packets only to the CVLAN addresses and the served subnets, so only the latter need a mark.
-    fn tracked_replies(&self, ip: &str) -> [String; 2] {
+    /// A Kubernetes service in a routed subnet gives the socket the CVLAN address, and then leads to a pod outside the tunnel.
+    fn service_connections(&self) -> impl Iterator<Item = String> {
+        self.state.ranges.iter().filter(|_| self.is_forwarding).filter_map(|own| {
+            let (ip, own) = (family(own.addr()), own.addr());
+            let local = prefixes(&self.state.local, ip)?;
+            Some(format!(
+                "ct direction original ct status dnat {ip} saddr {own} {ip} daddr {local}"
+            ))
+        })
+    }
+
+    /// Our mark has replaced the one by which kube-proxy would masquerade those connections.
+    fn service_chain(&self) -> String {
+        let rules = Vec::from_iter(self.service_connections().map(|it| it + " masquerade"));
+        if rules.is_empty() {
+            return String::new();
+        }
+        chain(
+            "services",
+            &[vec!["type nat hook postrouting priority 99;".to_owned()], rules].concat(),
+        )
+    }
+
+    /// The addresses to which the tunnel delivers packets.
+    fn tunneled_destinations(&self, ip: &str) -> Option<String> {
         let own = self.state.ranges.iter().map(|own| IpNet::from(own.addr()));
-        let tunneled = prefixes(&Vec::from_iter(own.chain(self.state.served.iter().copied())), ip);
+        prefixes(&Vec::from_iter(own.chain(self.state.served.iter().copied())), ip)
+    }
+
+    /// A connection to any other address has come from outside, so only those to the served subnets need a mark.
+    fn tracked_replies(&self, ip: &str) -> [String; 2] {
+        let tunneled = self.tunneled_destinations(ip);
         let is_outside =
             tunneled.map(|all| format!("ct original {ip} daddr != {all}")).unwrap_or_default();
         [is_outside, format!("ct mark {MARK:#x}")]
@@ -180,7 +222,7 @@ add set inet {table} inside_{ip} {{ type {address} . inet_service . inet_service
         for own in self.rewritten_addresses() {
             let ip = family(own);
             let from_server =
-                format!("{ip} saddr {own} {} udp dport >= 1024", self.server_port("sport"));
+                format!("{ip} saddr {own} {} udp dport >= 1024", self.server_port("udp sport"));
             let flow = format!("{ip} daddr . udp dport . udp sport");
             rules.push(format!(
                 "{from_server} {ip} daddr . udp sport @outside_{ip} {flow} != @inside_{ip} \
@@ -210,7 +252,7 @@ add set inet {table} inside_{ip} {{ type {address} . inet_service . inet_service
                 rules.push(format!("tcp sport {ephemeral} {is_accepted} update @accepted_{ip} {{ {client} }} {mark}"));
             }
         }
-        let server = format!("tcp sport != {ephemeral}");
+        let server = self.server_port("tcp sport");
         let replies = [
             &server,
             "tcp flags & rst == rst",
@@ -231,7 +273,7 @@ add set inet {table} inside_{ip} {{ type {address} . inet_service . inet_service
     }
 
     fn server_port(&self, field: &str) -> String {
-        format!("udp {field} != {}-{}", self.ephemeral_ports.start(), self.ephemeral_ports.end())
+        format!("{field} != {}-{}", self.ephemeral_ports.start(), self.ephemeral_ports.end())
     }
 }
 
