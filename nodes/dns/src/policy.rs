@@ -74,6 +74,7 @@ pub(crate) struct Policy {
     pub local_names: Arc<BTreeSet<String>>,
     /// The clients that get no short names.
     pub full_name_clients: Vec<IpNet>,
+    pub local_networks: Vec<IpNet>,
     pub exit: Option<Remote>,
     pub tunnel_routes: Option<Arc<dyn Fn(IpAddr) -> bool + Send + Sync>>,
     pub socket_options: Option<Arc<ChooseSocket>>,
@@ -97,6 +98,7 @@ impl Policy {
             map,
             settings,
             full_name_clients: Vec::new(),
+            local_networks: Vec::new(),
             filter,
             local_names,
             exit,
@@ -169,11 +171,12 @@ impl Policy {
             matches!(View::new(&self.map.read(), &|_| false).find_domain(&query.name),
                 Lookup::Split { domain, servers } if domain != ROOT && servers.contains(&server.ip()))
         };
+        let is_local = || self.local_networks.iter().any(|it| it.contains(&server.ip()));
         // A recursive resolver starts at the internet's servers, which do not know a private name.
         let is_misdirected = || match self.find(origin.client, &query.name, query.qtype, false) {
             Lookup::OtherDomain => false,
             Lookup::Split { domain, .. } if domain == ROOT => false,
-            _ => is_public(server) && !serves_domain(),
+            _ => is_public(server) && !is_local() && !serves_domain(),
         };
         let is_iterative = !query.desires_recursion()
             && !View::new(&self.map.read(), &|_| false).is_own(&query.name)

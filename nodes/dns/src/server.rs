@@ -111,6 +111,11 @@ impl Server {
         self.update(|policy| policy.full_name_clients = networks);
     }
 
+    /// Sets the machine's local networks. A server there belongs to the site, even if its address is public.
+    pub fn set_local_networks(&self, networks: Vec<ipnet::IpNet>) {
+        self.update(|policy| policy.local_networks = networks);
+    }
+
     /// Sends foreign names to an exit node, with no fallback to the local network.
     pub fn set_exit(&self, exit: Option<Remote>) {
         self.update(|policy| policy.exit = exit);

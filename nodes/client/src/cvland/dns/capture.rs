@@ -105,6 +105,7 @@ impl Capture {
             true => Vec::new(),
             false => docker::user_defined_networks(&host),
         });
+        self.server.set_local_networks(host.networks.clone());
         let routes = plan.clone();
         self.server.set_tunnel_routes(move |server| routes.is_inside(server));
         *self.responder.plan.write() = plan.clone();
