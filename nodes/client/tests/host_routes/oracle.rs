@@ -96,6 +96,8 @@ impl Case {
                     .map(|family| format!("ip {family} route flush dev {device} proto static")),
             );
         }
+        // Without an address, the interface would count as a pod's.
+        lines.push(format!("ip address add 192.168.9.7/24 dev {LAN}"));
         for (own, device) in &self.addresses {
             let nodad = if own.addr().is_ipv6() { "nodad" } else { "" };
             lines.push(format!("ip address add {own} dev {device} noprefixroute {nodad}"));
@@ -146,8 +148,12 @@ fn lookups_follow_the_longest_prefix_at_scale() {
         samples.retain(|to| case.addresses.iter().all(|(own, _)| own.addr() != *to));
         let lookups = String::from_iter(samples.iter().map(|to| format!("route get {to}\n")));
         until_blocking(&format!("seed {seed}: {case:?}"), || {
-            let found = output(&a.netns, &format!("echo '{lookups}' | ip -oneline -batch -"));
-            assert_eq!(found.lines().count(), samples.len());
+            let found =
+                output(&a.netns, &format!("echo '{lookups}' | ip -oneline -batch - || true"));
+            // The tables change one after another, and a lookup between them is rejected.
+            if found.lines().count() != samples.len() {
+                return Err(format!("no route to {}", samples[found.lines().count()]));
+            }
             let is_wrong = |(to, line): &(&IpAddr, &str)| {
                 !line.contains(&format!(" dev {} ", case.expect(**to)))
             };

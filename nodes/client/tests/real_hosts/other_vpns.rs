@@ -37,7 +37,7 @@ const PROGRAMS: [[&str; 3]; 4] = [
 /// Returns the certificate's fingerprint and the WireGuard public key.
 fn create_keys(host: &DebianHost) -> (String, String) {
     let keys = host.run(
-        "cd /etc/openvpn; wg genkey >wg.key
+        "cd /etc/openvpn; umask 077; wg genkey >wg.key
         openssl req -x509 -newkey ed25519 -nodes -subj /CN=test -keyout tls.key -out tls.crt 2>/dev/null
         echo $(openssl x509 -in tls.crt -noout -fingerprint -sha256 | cut -d= -f2) $(wg pubkey <wg.key)",
     );

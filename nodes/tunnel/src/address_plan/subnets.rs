@@ -6,7 +6,7 @@
 //!  a rejected prefix                  a local network around it wins too; the tunnel returns the error
 //! ```
 
-use super::{AddressPlan, Conflict, LocalPart, is_host};
+use super::{AddressPlan, Conflict, LocalPart, is_host, is_in_wider};
 use crate::{HostNetwork, PrefixAction, PrefixTable};
 use cvlan_system::host_routes::{HostRoute, RouteOrigin, find_supernet};
 use cvlan_system::routing::{RouteTarget, is_specific};
@@ -29,7 +29,10 @@ impl AcceptedRoutes {
     pub fn parts(&self, subnet: IpNet) -> Vec<IpNet> {
         match self {
             Self::Only(listed) if !listed.iter().any(|it| it.contains(&subnet)) => {
-                listed.iter().copied().filter(|it| subnet.contains(it)).collect()
+                // A prefix inside another one must not win over more of the machine's routes.
+                let parts =
+                    BTreeSet::from_iter(listed.iter().copied().filter(|it| subnet.contains(it)));
+                parts.iter().copied().filter(|it| !is_in_wider(it, &parts)).collect()
             }
             Self::All | Self::Only(_) => vec![subnet],
         }
