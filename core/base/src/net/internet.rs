@@ -21,7 +21,7 @@ const CLOUD_SERVICES: [IpNet; 4] = [
     ipv6([0xfd20, 0xce, 0, 0, 0, 0x254], 128), // Google
 ];
 /// Private and carrier-grade NAT ranges.
-const PRIVATE: [IpNet; 5] = [
+pub const PRIVATE: [IpNet; 5] = [
     ipv4([10, 0, 0, 0], 8),           // RFC 1918
     ipv4([172, 16, 0, 0], 12),        // RFC 1918
     ipv4([192, 168, 0, 0], 16),       // RFC 1918

@@ -75,8 +75,9 @@ fn announced_routes_take_nothing_from_peers_or_an_exit_node() {
             }
         };
         check();
+        assert_eq!(device(&a.netns, witness), "lan");
         daemon_a.signal("-CONT");
-        wait_for("the private route", || device(&a.netns, witness) == "lan");
+        wait_for("the next plan", || run("ip route show table 3051820").contains(witness));
         check();
     }
 

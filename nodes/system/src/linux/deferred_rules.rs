@@ -1,8 +1,9 @@
-//! Lets the public routes of containers and other VPNs precede an exit node, but only while they exist.
+//! Lets private routes, and the public routes of containers and other VPNs, precede an exit node while they exist.
 //!
 //! All tunnels of a machine share these rules. Version 0.6 deletes them, as it does those of `allow_blocked_replies`.
 
 use super::netlink::{MAIN, Netlink, Rule, RuleSelector};
+use cvlan_base::net::internet::is_private;
 use ipnet::IpNet;
 use netlink_packet_route::RouteNetlinkMessage as Message;
 use netlink_packet_route::route::RouteProtocol;
@@ -27,6 +28,13 @@ pub(super) fn set(netlink: &Netlink, desired: &BTreeSet<IpNet>, ipv6: bool) -> i
         let suppress_length = prefix.prefix_len().checked_sub(1);
         netlink.rule_add(&Rule { table: MAIN, priority: PRIORITY, selector, suppress_length }, ipv6)
     })
+}
+
+/// Call this when the tunnel stops. An announced private route would otherwise precede the blocked prefixes.
+pub(super) fn release_private(netlink: &Netlink, ipv6: bool) -> io::Result<()> {
+    let mut rules = netlink.dump_rules(ipv6)?;
+    rules.retain(|rule| read_prefix(rule).is_some_and(is_private));
+    rules.into_iter().try_for_each(|rule| netlink.change(Message::DelRule(rule), 0))
 }
 
 /// Returns `None` for any other kind of rule.

@@ -11,7 +11,7 @@
 //!  rule 5181  replies to the tunnel     ─► main ┐ only with an exit node, which serves others over its own network
 //!             packets out of the device ─► main ┘
 //!  rule 5182  all packets               ─► main without its default route, while the machine's networks are unknown
-//!             other VPNs' public routes ─► see `deferred_rules.rs`
+//!             private and VPN routes    ─► see `deferred_rules.rs`
 //!  rule 5183  all packets               ─► TABLE_INTERNET: the exit node, or else the plan's blocked routes
 //!  rule 32766 all packets               ─► main: the range, if no other network overlaps it
 //! ```
@@ -480,6 +480,7 @@ pub fn block_routes(
     let netlink = Netlink::open()?;
     let table = TABLE_INTERNET + u32::from(port);
     for_families(|ipv6| {
+        deferred_rules::release_private(&netlink, ipv6)?;
         if netlink.routes(table, ipv6)?.is_empty() {
             table_set(&netlink, 0, table, routes, ipv6)?;
         } else if knows_networks {
@@ -540,6 +541,9 @@ impl Drop for DeviceRouting {
     /// The kernel removes addresses and routes with the device, but not rules.
     fn drop(&mut self) {
         for ipv6 in [false, true] {
+            if !self.plan.deferred.is_empty() {
+                let _ = deferred_rules::release_private(&self.netlink, ipv6);
+            }
             for rule in [self.rule(), self.rule_inside(), response_rule(self.port)] {
                 let _ = self.netlink.rule_remove(&rule, ipv6);
             }

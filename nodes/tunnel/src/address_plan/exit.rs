@@ -4,7 +4,9 @@
 
 use super::{AddressPlan, LocalPart};
 use crate::{HostNetwork, PrefixAction, PrefixTable};
-use cvlan_base::net::internet::{host_local_ranges, is_internet_wide, is_on_internet, is_private};
+use cvlan_base::net::internet::{
+    PRIVATE, host_local_ranges, is_internet_wide, is_on_internet, is_private,
+};
 use cvlan_system::host_routes::{HostRoute, RouteOrigin};
 use cvlan_system::routing::RouteTarget;
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
@@ -37,7 +39,8 @@ impl AddressPlan {
         let internal = main().filter(|it| it.origin == RouteOrigin::Internal);
         let public =
             internal.map(|route| route.prefix).filter(|it| it.prefix_len() > 0 && !is_private(*it));
-        routing.deferred.extend(public);
+        // A new container must not wait for the next plan.
+        routing.deferred.extend(public.chain(PRIVATE));
         let mut outside = Vec::from_iter(host_local_ranges().chain(host.tailnet.prefixes()));
         for route in main().filter(|route| bypasses_exit(route, host)) {
             outside.push(route.prefix);

@@ -18,7 +18,7 @@ use super::Daemon;
 use super::dns::{CaptureReport, is_user_defined_bridge};
 use super::forward::remove_table;
 use cvlan_base::fault::HOST_UNPROTECTED;
-use cvlan_base::net::internet::is_internet_wide;
+use cvlan_base::net::internet::{is_internet_wide, is_private};
 use cvlan_link::local::Warning;
 use cvlan_system::host_routes::RouteOrigin;
 use cvlan_system::interfaces::Interfaces;
@@ -145,7 +145,9 @@ impl<T: Tunnel> Daemon<T> {
         // An exit node takes the new connections of an announced route, but not its replies.
         let routes = self.host_routes.routes().iter().filter(|_| scope.has_exit);
         let displaced = routes.filter(|route| route.origin > RouteOrigin::Connected);
-        let displaced = displaced.map(|route| route.prefix).filter(|it| !is_internet_wide(*it));
+        let displaced = displaced
+            .map(|route| route.prefix)
+            .filter(|it| !is_internet_wide(*it) && !is_private(*it));
         IpNet::aggregate(&scope.subnets.iter().copied().chain(displaced).collect())
     }
 
