@@ -8,6 +8,7 @@ use cvlan_system::dns_capture::UNCAPTURED_MARK;
 use cvlan_system::packet_filter::{FilterError, FilterTable, PacketFilter};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
+use tokio::sync::Mutex;
 
 /// The next process may be an older version, which would never remove the name guard.
 const RESTART_LEASE: Duration = Duration::from_secs(15);
@@ -23,6 +24,9 @@ const QNAME_OFFSET: usize = 8 + 12;
 /// Limits of nftables' raw payload expression: its width, and its offset on older kernels.
 const MATCH_BYTES_MAX: usize = 16;
 const MATCH_OFFSET_MAX: usize = 255;
+
+/// The table belongs to the next process. The tasks that end this process's own guard may still be running then.
+static IS_HANDED_OVER: Mutex<bool> = Mutex::const_new(false);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Phase {
@@ -57,7 +61,10 @@ impl NameGuard {
     }
 
     pub async fn install(&self, ifname: &str, port: u16, phase: Phase) -> Result<(), FilterError> {
-        if self.domains.is_empty() {
+        let mut is_handed_over = IS_HANDED_OVER.lock().await;
+        let is_late = *is_handed_over;
+        *is_handed_over |= phase == Phase::Restart;
+        if is_late || self.domains.is_empty() {
             return Ok(());
         }
         let table = table(port);
@@ -116,7 +123,10 @@ table inet {table} {{
 
 /// Removes the table of the tunnel with this UDP port.
 pub async fn remove_name_guard(port: u16) {
-    remove_table(&table(port)).await;
+    let is_handed_over = IS_HANDED_OVER.lock().await;
+    if !*is_handed_over {
+        remove_table(&table(port)).await;
+    }
 }
 
 pub(super) fn table(port: u16) -> FilterTable {
