@@ -6,7 +6,8 @@
 //! Connection tracking tells a reply exactly, also through NAT. But one `ct` expression makes the kernel track all
 //! connections of the host, so a host that does not do so anyway gets stateless rules instead.
 //!
-//! The machine's own connections never get the mark, even from a bound socket, or if they are older than the route.
+//! A new connection of the machine never gets the mark, even from a bound socket. Neither does an older one from an
+//! ephemeral port.
 
 use super::syntax::{chain, family};
 use cvlan_system::routing::MARK;
@@ -151,14 +152,7 @@ add set inet {table} inside_{ip} {{ type {address} . inet_service . inet_service
         rules.extend(self.service_connections().map(|it| format!("{it} meta mark set {MARK:#x}")));
 
         // If tracking began in the middle of a session, as when Docker starts, the server may have sent first.
-        rules.extend(
-            FAMILIES
-                .map(|ip| {
-                    self.tunneled_destinations(ip).map(|all| format!("{ip} saddr {all} accept"))
-                })
-                .into_iter()
-                .flatten(),
-        );
+        rules.extend(accept("saddr", &self.tunneled_destinations()));
         let from_server = format!("{} tcp flags & syn == 0", self.server_port("tcp sport"));
         rules.push(format!(
             "ct direction original ct status & (snat | dnat) == 0 {from_server} {}",
@@ -191,14 +185,14 @@ add set inet {table} inside_{ip} {{ type {address} . inet_service . inet_service
     }
 
     /// The addresses to which the tunnel delivers packets.
-    fn tunneled_destinations(&self, ip: &str) -> Option<String> {
+    fn tunneled_destinations(&self) -> Vec<IpNet> {
         let own = self.state.ranges.iter().map(|own| IpNet::from(own.addr()));
-        prefixes(&Vec::from_iter(own.chain(self.state.served.iter().copied())), ip)
+        own.chain(self.state.served.iter().copied()).collect()
     }
 
     /// A connection to any other address has come from outside, so only those to the served subnets need a mark.
     fn tracked_replies(&self, ip: &str) -> [String; 2] {
-        let tunneled = self.tunneled_destinations(ip);
+        let tunneled = prefixes(&self.tunneled_destinations(), ip);
         let is_outside =
             tunneled.map(|all| format!("ct original {ip} daddr != {all}")).unwrap_or_default();
         [is_outside, format!("ct mark {MARK:#x}")]
@@ -237,8 +231,7 @@ add set inet {table} inside_{ip} {{ type {address} . inet_service . inet_service
     fn stateless_rules(&self) -> Vec<String> {
         // Queries to the host's name servers enter the device too.
         let mut rules = vec!["meta l4proto { tcp, udp } th dport 53 accept".to_owned()];
-        let own = self.state.ranges.iter().map(|own| IpNet::from(own.addr()));
-        rules.extend(accept("saddr", &Vec::from_iter(own)));
+        rules.extend(accept("saddr", &self.tunneled_destinations()));
 
         let mark = set_mark();
         rules.extend(FAMILIES.map(|ip| format!("{ip} daddr . udp sport @outside_{ip} {mark}")));
