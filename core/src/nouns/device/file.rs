@@ -5,6 +5,7 @@
 
 use crate::name::sanitize_text;
 use crate::net::address::subtract;
+use crate::net::internet::is_on_internet;
 use crate::nouns::device::config::{self, Configs, INTERNET, dns_setting, preferred_endpoint};
 use crate::rejection::Rejection;
 use crate::state::{Node, Reached, State, Status, TenantState};
@@ -37,31 +38,50 @@ pub struct FileSource {
     pub cvlan: v1::Cvlan,
     pub device: v1::Node,
     pub peers: Peers,
-    /// See [`endpoint_addresses`].
-    pub endpoint_addresses: Vec<IpAddr>,
+    pub endpoint_addresses: EndpointAddresses,
 }
 
-/// The addresses to which a device sends its encrypted packets. Its file routes none of them, because `wg-quick` would
-/// send those packets into the tunnel again. Only a default route is safe, for which `wg-quick` marks them.
-pub fn endpoint_addresses(state: &State, tenant: &TenantState, device: &Node) -> Vec<IpAddr> {
-    let address = |endpoint: &String| Some(endpoint.parse::<SocketAddr>().ok()?.ip());
-    if device.reached != Reached::ThroughGateway {
-        let peers = tenant.nodes.values().filter(|it| config::is_direct_peer(it));
-        let peers = peers.filter(|it| it.cvlan == device.cvlan && it.id != device.id);
-        let endpoints = peers.flat_map(|it| [false, true].map(|v4| config::endpoint_of(it, v4)));
-        return endpoints.flatten().map(|endpoint| endpoint.ip()).collect();
-    }
+/// The addresses to which a device sends its encrypted packets. If its file routes the one that it dials, `wg-quick`
+/// sends those packets into the tunnel again. Only a default route is safe, for which `wg-quick` marks them.
+#[derive(Clone, Debug, Default)]
+pub struct EndpointAddresses {
+    /// The file omits these from its subnets.
+    pub omitted: Vec<IpAddr>,
+    /// The private addresses of the gateway's name. The file routes them, because a device elsewhere dials a public
+    /// address, and needs the tunnel for every service of that host.
+    pub inside: Vec<IpAddr>,
+}
 
-    let Some(gateway) = tenant.gateways.get(&device.cvlan) else { return Vec::new() };
-    let vrouters = gateway.vrouters.iter().filter_map(|id| state.vrouters.get(id));
-    let mut endpoints = Vec::from_iter(vrouters.map(|it| it.endpoint(gateway.number)));
-    endpoints.extend(gateway.to_proto(state).backup_dns.map(|backup| backup.endpoint));
-    // A name stands for the addresses that the gateway publishes.
-    if endpoints.iter().any(|it| address(it).is_none()) {
-        let node = gateway.node.and_then(|id| tenant.nodes.get(&id));
-        endpoints.extend(node.iter().flat_map(|node| node.endpoints.iter().cloned()));
+impl EndpointAddresses {
+    pub fn of(state: &State, tenant: &TenantState, device: &Node) -> Self {
+        let address = |endpoint: &String| Some(endpoint.parse::<SocketAddr>().ok()?.ip());
+        let mut found = Self::default();
+        if device.reached != Reached::ThroughGateway {
+            let peers = tenant.nodes.values().filter(|it| config::is_direct_peer(it));
+            let peers = peers.filter(|it| it.cvlan == device.cvlan && it.id != device.id);
+            let endpoints =
+                peers.flat_map(|it| [false, true].map(|v4| config::endpoint_of(it, v4)));
+            found.omitted.extend(endpoints.flatten().map(|endpoint| endpoint.ip()));
+            return found;
+        }
+
+        let Some(gateway) = tenant.gateways.get(&device.cvlan) else { return found };
+        let vrouters = gateway.vrouters.iter().filter_map(|id| state.vrouters.get(id));
+        let mut endpoints = Vec::from_iter(vrouters.map(|it| it.endpoint(gateway.number)));
+        endpoints.extend(gateway.to_proto(state).backup_dns.map(|backup| backup.endpoint));
+        found.omitted.extend(endpoints.iter().filter_map(address));
+        // A name stands for the addresses that the gateway publishes.
+        let has_name = endpoints.iter().any(|it| address(it).is_none());
+        let node = gateway.node.and_then(|id| tenant.nodes.get(&id)).filter(|_| has_name);
+        for published in node.iter().flat_map(|node| node.endpoints.iter()).filter_map(address) {
+            match found.omitted.contains(&published) {
+                true => {}
+                false if is_on_internet(published) => found.omitted.push(published),
+                false => found.inside.push(published),
+            }
+        }
+        found
     }
-    endpoints.iter().filter_map(address).collect()
 }
 
 impl FileSource {
@@ -94,7 +114,7 @@ impl FileSource {
             cvlan,
             device: device.to_proto(),
             peers,
-            endpoint_addresses: endpoint_addresses(state, tenant, device),
+            endpoint_addresses: EndpointAddresses::of(state, tenant, device),
         })
     }
 
@@ -141,16 +161,26 @@ impl FileSource {
             true => format!("{active}, the gateway"),
             false => format!("the gateway, at {active_endpoint} while {active} is active"),
         };
-        let allowed = match self.device.exit_id.is_empty() {
-            true => gateway.routes.iter().flat_map(|it| self.without_endpoints(it)).collect(),
+        let EndpointAddresses { omitted, inside } = &self.endpoint_addresses;
+        let routes = match self.device.exit_id.is_empty() {
+            true => gateway.routes.clone(),
             false => INTERNET.map(str::to_owned).into(),
         };
-        file.peer(&title, &gateway.wg_public_key, allowed, Some(endpoint.clone()));
-        let subnets = || gateway.routes.iter().filter_map(|it| it.parse::<IpNet>().ok());
-        for address in self.endpoint_addresses.iter().filter(|_| self.device.exit_id.is_empty()) {
-            if subnets().any(|it| it.prefix_len() > 0 && it.contains(address)) {
-                file.line(&format!("# AllowedIPs omits {address}, an endpoint of this tunnel."));
-            }
+        let without = |holes: &[IpAddr]| {
+            Vec::from_iter(routes.iter().flat_map(|route| without_addresses(route, holes)))
+        };
+        let is_routed = |address: &&IpAddr| {
+            routes.iter().filter_map(|it| subnet_of(it)).any(|it| it.contains(*address))
+        };
+        file.peer(&title, &gateway.wg_public_key, without(omitted), Some(endpoint.clone()));
+        for address in omitted.iter().filter(is_routed) {
+            file.line(&format!("# AllowedIPs omits {address}, an endpoint of this tunnel."));
+        }
+        if let Some(address) = inside.iter().find(is_routed) {
+            file.line(&format!(
+                "# For wg-quick in a network where the endpoint resolves to {address}, use this line instead:"
+            ));
+            file.list("# AllowedIPs", without(&[omitted.as_slice(), inside].concat()));
         }
         // Without a keepalive: the device always sends first, and an idle peer costs no battery.
         if let Some(backup) = gateway.backup_dns.as_ref().filter(|_| !file.options.no_dns) {
@@ -175,21 +205,25 @@ impl FileSource {
                 false => vec![with_length(&peer.ipv4, "32"), with_length(&peer.ipv6, "128")],
             };
             let subnets = routes.iter().filter(|route| route.via_id == peer.id);
-            allowed.extend(subnets.flat_map(|route| self.without_endpoints(&route.prefix)));
+            let omitted = &self.endpoint_addresses.omitted;
+            allowed.extend(subnets.flat_map(|route| without_addresses(&route.prefix, omitted)));
             let endpoint = endpoint_of(peer, file.options.ipv4_only).map(|at| at.to_string());
             file.peer(&peer.name, &peer.wg_public_key, allowed, endpoint);
         }
     }
+}
 
-    fn without_endpoints(&self, route: &str) -> Vec<String> {
-        let Some(subnet) = route.parse::<IpNet>().ok().filter(|it| it.prefix_len() > 0) else {
-            return vec![route.to_owned()];
-        };
-        let holes = Vec::from_iter(self.endpoint_addresses.iter().copied().map(IpNet::from));
-        let mut parts = Vec::new();
-        subtract(subnet, &holes, &mut parts);
-        parts.iter().map(IpNet::to_string).collect()
-    }
+/// `None` for a default route.
+fn subnet_of(route: &str) -> Option<IpNet> {
+    route.parse::<IpNet>().ok().filter(|it| it.prefix_len() > 0)
+}
+
+fn without_addresses(route: &str, addresses: &[IpAddr]) -> Vec<String> {
+    let Some(subnet) = subnet_of(route) else { return vec![route.to_owned()] };
+    let holes = Vec::from_iter(addresses.iter().copied().map(IpNet::from));
+    let mut parts = Vec::new();
+    subtract(subnet, &holes, &mut parts);
+    parts.iter().map(IpNet::to_string).collect()
 }
 
 struct Writer {
@@ -275,7 +309,7 @@ mod tests {
             "endpoints": ["192.0.2.2:7"],
         });
         let (cvlan, device) = (from_value(cvlan).unwrap(), from_value(device).unwrap());
-        let (tenant, endpoint_addresses) = ("acme".to_owned(), Vec::new());
+        let (tenant, endpoint_addresses) = ("acme".to_owned(), EndpointAddresses::default());
         let file = FileSource { tenant, cvlan, device, peers, endpoint_addresses }.render(options);
         format!("{}KEY={}", file.before_key, file.after_key)
     }
@@ -309,6 +343,30 @@ mod tests {
             "routes": ["10.0.0.0/24", "fd00::/64"], "dns": ["10.0.0.1", "fd00::1"],
         });
         Peers::Gateway(from_value(gateway).unwrap())
+    }
+
+    #[test]
+    fn a_file_omits_the_endpoint_but_routes_the_inside_address_of_its_name() {
+        let gateway =
+            json!({"routes": ["192.0.2.0/30", "10.1.0.0/30"], "endpoint": "gw.example:1"});
+        let source = FileSource {
+            tenant: String::new(),
+            cvlan: v1::Cvlan::default(),
+            device: v1::Node::default(),
+            peers: Peers::Gateway(from_value(gateway).unwrap()),
+            endpoint_addresses: EndpointAddresses {
+                omitted: vec![[192, 0, 2, 1].into()],
+                inside: vec![[10, 1, 0, 2].into()],
+            },
+        };
+        let text = source.render(FileOptions::default()).after_key;
+        assert_eq!(
+            Vec::from_iter(text.lines().filter(|line| line.contains("AllowedIPs = "))),
+            [
+                "AllowedIPs = 192.0.2.0/32, 192.0.2.2/31, 10.1.0.0/30",
+                "# AllowedIPs = 192.0.2.0/32, 192.0.2.2/31, 10.1.0.0/31, 10.1.0.3/32"
+            ]
+        );
     }
 
     #[test]

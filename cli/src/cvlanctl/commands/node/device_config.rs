@@ -6,7 +6,7 @@ use crate::api::path::Query;
 use crate::commands::cvlan::routes;
 use crate::failure::Failure;
 use crate::output::print::print_message;
-use cvlan_core::device::file::{FileOptions, FileSource, Peers};
+use cvlan_core::device::file::{EndpointAddresses, FileOptions, FileSource, Peers};
 use cvlan_describe::new_file::{self, OWNER_STEP};
 use cvlan_operations::{
     CvlanConfigSummaryGet, CvlanGet, GatewayGet, NodeConfigGet, NodeGet, NodeList,
@@ -45,7 +45,7 @@ pub async fn fetch(
         Peers::Direct { nodes, routes: messages(routes::fetch(client, t, cvlan).await?) }
     };
     let cvlan = client.fetch(CvlanGet { t, cvlan }).await?.message;
-    let (tenant, endpoint_addresses) = (t.to_owned(), Vec::new());
+    let (tenant, endpoint_addresses) = (t.to_owned(), EndpointAddresses::default());
     Ok(FileSource { tenant, cvlan, device, peers, endpoint_addresses }.render(options))
 }
 

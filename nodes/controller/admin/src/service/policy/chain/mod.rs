@@ -26,7 +26,7 @@ use crate::service::policy::chain::rules::Connection;
 use crate::service::policy::query::{NO_TRANSIT, QueryEndpoint, requested_ports};
 use crate::service::resources::device_config::{Finding, check_connection};
 use cvlan_core::State;
-use cvlan_core::device::file::endpoint_addresses;
+use cvlan_core::device::file::EndpointAddresses;
 use cvlan_core::fault::{DUPLICATE_IDENTITY, GATEWAY_UNREACHED, SSH_INTERCEPTED};
 use cvlan_core::id::{CvlanId, NodeId};
 use cvlan_core::node::Node;
@@ -250,15 +250,17 @@ fn check_endpoint(
     address: IpAddr,
 ) -> Option<LinkStatus> {
     let has_subnets = node.is_device() && node.details.exit().is_none();
-    (has_subnets && endpoint_addresses(state, tenant, node).contains(&address)).then(|| {
-        doubtful(
-            format!(
-                "{address} is an endpoint of the tunnel, so the file of {} omits it",
-                node.name
-            ),
-            "connect to another address of that host",
-        )
-    })
+    (has_subnets && EndpointAddresses::of(state, tenant, node).omitted.contains(&address)).then(
+        || {
+            doubtful(
+                format!(
+                    "{address} is an endpoint of the tunnel, so the file of {} omits it",
+                    node.name
+                ),
+                "connect to another address of that host",
+            )
+        },
+    )
 }
 
 /// Checks the path between the two machines. `live` is `None` in the past, because the log has no
