@@ -8,6 +8,7 @@ use cvlan_core::net::internet::is_on_internet;
 use cvlan_core::net::scope::AddressScope;
 use cvlan_runtime::base::urls::{host_of, is_local};
 use cvlan_runtime::service::App;
+use cvlan_runtime::service::agents::app_maps::controllers::login_names;
 use domain::base::iana::Rtype;
 use futures_util::future::join_all;
 use std::collections::{BTreeMap, BTreeSet};
@@ -66,16 +67,18 @@ pub async fn watch(app: Arc<App>) {
     let mut recent = BTreeMap::<String, RecentAddresses>::new();
     loop {
         let names = Names::of(&app);
-        let lookups = names
-            .controllers
-            .union(&names.vrouters)
-            .map(async |name| (name.clone(), resolve(&app, name).await));
+        let for_apps = &names.controllers | &names.logins;
+        let lookups = for_apps.union(&names.vrouters);
+        let lookups = lookups.map(async |name| (name.clone(), resolve(&app, name).await));
         let answers = BTreeMap::from_iter(join_all(lookups).await);
         let resolved_at = Instant::now();
 
-        recent.retain(|name, _| names.controllers.contains(name));
-        for (name, answer) in answers.iter().filter(|(name, _)| names.controllers.contains(*name)) {
-            recent.entry(name.clone()).or_default().record(answer, resolved_at);
+        recent.retain(|name, _| for_apps.contains(name));
+        for (name, answer) in answers.iter().filter(|(name, _)| for_apps.contains(*name)) {
+            let mut answer = answer.clone();
+            // An app must not learn what this host's resolver knows of its private network.
+            answer.retain(|it| names.controllers.contains(name) || is_on_internet(*it));
+            recent.entry(name.clone()).or_default().record(&answer, resolved_at);
         }
         let addresses = recent.iter().map(|(name, it)| (name.clone(), it.addresses())).collect();
         app.app_maps
@@ -97,6 +100,8 @@ struct Names {
     /// Empty while no CVLAN has apps.
     controllers: BTreeSet<String>,
     vrouters: BTreeSet<String>,
+    /// The other names at which apps have logged in.
+    logins: BTreeSet<String>,
 }
 
 impl Names {
@@ -105,10 +110,12 @@ impl Names {
         let controllers = [state.node_urls(), state.api_urls()].concat();
         let vrouters = state.vrouters.values().map(|it| format!("https://{}", it.endpoint(0)));
         let mut controllers = names_in(controllers.into_iter());
-        // A reverse proxy's name need not be advertised.
         controllers.extend(app.site.public_addresses.iter().map(|it| it.name.clone()));
         controllers.retain(|_| state.has_apps());
-        Self { controllers, vrouters: names_in(vrouters) }
+        let vrouters = names_in(vrouters);
+        let mut logins = names_in(login_names(app).iter().map(|name| format!("https://{name}")));
+        logins.retain(|name| !controllers.contains(name));
+        Self { controllers, vrouters, logins }
     }
 }
 

@@ -12,7 +12,7 @@ use crate::cluster::fanout::COALESCE_DELAY;
 use crate::http::streamed::{BodySender, finite};
 use crate::service::agents::agent_connection::{AgentConnection, Signal, view_of};
 use crate::service::agents::app_maps::controllers::{
-    check_public_address, derp_map, dial_plan, mark_silent_voters,
+    check_public_address, derp_map, dial_plan, mark_silent_voters, record_login_name,
 };
 use crate::service::agents::app_maps::host_report;
 use crate::service::agents::app_maps::quota::AppQuota;
@@ -276,6 +276,9 @@ impl MapStream {
             now_ms: now_ms(),
         };
         let home = statuses.get(node.id).and_then(|status| status.home_region);
+        if node.status == Status::Active {
+            record_login_name(app, &self.login_server);
+        }
         let is_current = self.has_controllers && self.reported_home == home;
         self.has_controllers = true;
         self.reported_home = home;

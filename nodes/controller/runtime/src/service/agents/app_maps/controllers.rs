@@ -11,6 +11,7 @@ use cvlan_core::net::internet::is_on_internet;
 use cvlan_relay::derp::{LocatedUrls, Region, RegionNode, add_addresses, region, regions};
 use std::collections::BTreeSet;
 use std::net::IpAddr;
+use std::time::{Duration, Instant};
 use url::Url;
 
 /// An app asks DNS once all candidates have failed or timed out.
@@ -20,6 +21,10 @@ const CANDIDATES_MAX: usize = 16;
 /// An app multiplies its round trips by this, and changes its home only for a gain of 10 ms. That
 /// becomes 2.5 ms. The gain must also be a third, which prevents flapping.
 const REGION_SCORE: u8 = 4;
+/// Maximum number of login names. An app may send any name.
+const LOGIN_NAMES_MAX: usize = 64;
+/// A login name is resolved for this long after an app has last used it.
+const LOGIN_NAME_LIFETIME: Duration = Duration::from_secs(3_600);
 
 /// `login_server` is the `HOST[:PORT]` by which the app knows the cluster.
 /// `home` is the region that it has last reported.
@@ -154,12 +159,28 @@ pub fn dial_plan(app: &App, login_server: &str, number: u64, is_proxied: bool) -
     ControlDialPlan { candidates: addresses.into_iter().enumerate().map(candidate).collect() }
 }
 
+/// Records the name by which a connected app knows the cluster. That may be a reverse proxy that no setting names.
+pub fn record_login_name(app: &App, login_server: &str) {
+    let name = host_of(&format!("https://{login_server}"));
+    let Some(name) = name.filter(|it| it.parse::<IpAddr>().is_err()) else { return };
+    let mut names = app.app_maps.login_names.lock();
+    if names.len() < LOGIN_NAMES_MAX || names.contains_key(&name) {
+        names.insert(name, Instant::now());
+    }
+}
+
+/// The login names that apps have used recently.
+pub fn login_names(app: &App) -> Vec<String> {
+    let mut names = app.app_maps.login_names.lock();
+    names.retain(|_, used_at| used_at.elapsed() < LOGIN_NAME_LIFETIME);
+    names.keys().cloned().collect()
+}
+
 /// Remembers the login server of an app on the internet, if its map has no relay with a public address.
 pub fn check_public_address(app: &App, map: &DerpMap, login_server: &str, source: IpAddr) {
     let nodes = map.regions.values().flat_map(|region| &region.nodes).filter(|it| !it.stun_only);
     let addresses = nodes.flat_map(|node| node.ipv4.iter().chain(&node.ipv6));
     let has_public = addresses.filter_map(|it| it.parse().ok()).any(is_on_internet);
-    // An app may send any name, so only those of the controllers count.
     let name = host_of(&format!("https://{login_server}"));
     let name = name.filter(|name| app.app_maps.controllers.borrow().contains_key(name));
     if !has_public && is_on_internet(source.to_canonical()) {
@@ -169,8 +190,8 @@ pub fn check_public_address(app: &App, map: &DerpMap, login_server: &str, source
 
 /// A warning for each remembered name that still has no public address.
 pub fn address_warnings(app: &App) -> Vec<String> {
-    let mut names = app.app_maps.unresolved_names.lock().clone();
-    let resolved = app.app_maps.controllers.borrow();
+    let resolved = app.app_maps.controllers.borrow().clone();
+    let mut names = app.app_maps.unresolved_names.lock();
     names.retain(|name| {
         resolved.get(name).is_some_and(|all| !all.iter().any(|it| is_on_internet(*it)))
     });
@@ -181,5 +202,5 @@ pub fn address_warnings(app: &App) -> Vec<String> {
              changes networks; start each controller with --public-address {name}=ADDRESS"
         )
     };
-    names.into_iter().map(warning).collect()
+    names.iter().map(warning).collect()
 }

@@ -51,6 +51,8 @@ pub struct AppMaps {
     pub allow_lists: AllowListCache,
     /// The addresses of the controllers, by the names in their URLs. It is also notified when the members or their locations change.
     pub controllers: watch::Sender<BTreeMap<String, Vec<IpAddr>>>,
+    /// The DNS names at which apps have logged in, each with the time of its last use.
+    pub(super) login_names: Mutex<BTreeMap<String, Instant>>,
     /// The login servers of apps on the internet that got no relay with a public address.
     pub(super) unresolved_names: Mutex<BTreeSet<String>>,
     /// The voters that do not respond to polls. A change notifies `controllers`.
