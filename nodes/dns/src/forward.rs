@@ -1,6 +1,7 @@
 //! Sends a query to the servers of its [`Plan`], one after another.
 
 use crate::admission::{Admission, Permit};
+use crate::server_watch::{Probe, ServerWatch};
 use crate::sockets::{SentQuery, SentStream, SocketOptions, Sockets};
 use crate::transport::{Protocol, Request, Transport, is_response};
 use domain::base::iana::Rcode;
@@ -42,8 +43,10 @@ pub(crate) enum Path {
 pub(crate) enum Kind {
     /// The client addressed its query to it.
     Asked,
-    /// One of the host's resolvers, or a server of a split DNS domain.
-    Listed,
+    /// One of the host's resolvers.
+    Resolver,
+    /// A server of a split DNS domain.
+    Split,
     /// A resolver on this machine, whose own queries may arrive here.
     LocalResolver,
     /// A split DNS server on this machine, which may be the sender of the query.
@@ -94,6 +97,7 @@ pub(crate) struct Pending {
 #[derive(Default)]
 pub(crate) struct Forwarder {
     pub sockets: Sockets,
+    pub watch: ServerWatch,
     pending: Admission<Share>,
     /// The questions that are pending at servers on this machine.
     local_questions: Admission<String>,
@@ -144,7 +148,7 @@ impl Forwarder {
                     let Some(permit) = self.admit_question(query) else { continue };
                     Some(permit)
                 }
-                Kind::Asked | Kind::Listed | Kind::Exit => None,
+                Kind::Asked | Kind::Resolver | Kind::Split | Kind::Exit => None,
             };
             let limit = self.time_limit(attempt, number == pending.plan.0.len());
             result = within(limit, self.query(attempt, pending.sent.take(), query, protocol)).await;
@@ -154,6 +158,17 @@ impl Forwarder {
             }
         }
         result
+    }
+
+    pub async fn probe(&self, Probe { attempt, queries }: Probe) {
+        let mut result = Ok(Vec::new());
+        for query in queries {
+            result = within(SERVER_TIMEOUT, self.exchange(&attempt, &query, Protocol::Udp)).await;
+            if result.is_ok() {
+                break;
+            }
+        }
+        self.watch.record(&attempt, &result);
     }
 
     /// Returns `None` if the query has probably come back from the server on this machine.
@@ -175,11 +190,14 @@ impl Forwarder {
             Kind::Exit => EXIT_TIMEOUT,
             Kind::LocalSplit => SHORT_TIMEOUT,
             _ if !is_last && is_silent() => SHORT_TIMEOUT,
-            Kind::Listed | Kind::LocalResolver => SERVER_TIMEOUT,
+            Kind::Resolver | Kind::Split | Kind::LocalResolver => SERVER_TIMEOUT,
         }
     }
 
     fn record_result(&self, attempt: &Attempt, limit: Duration, result: &io::Result<Vec<u8>>) {
+        if matches!(attempt.kind, Kind::Resolver | Kind::Split) {
+            self.watch.record(attempt, result);
+        }
         let Err(error) = result else {
             self.silent.lock().remove(&attempt.server);
             return;

@@ -26,6 +26,7 @@ mod probe;
 mod reply;
 mod resolvers;
 mod server;
+mod server_watch;
 mod sockets;
 mod stack;
 mod tcp;

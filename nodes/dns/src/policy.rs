@@ -7,10 +7,12 @@ use crate::names::{Lookup, ROOT, View, is_public_question};
 use crate::packet::{Origin, PORT};
 use crate::reply::{Query, Unsupported, error};
 use crate::resolvers::Resolvers;
+use crate::server_watch::SharedServer;
 use crate::sockets::{SocketOptions, is_this_host, selected_source, source_for};
 use crate::transport::Transport;
 use cvlan_base::net::internet::non_internet_ranges;
 use cvlan_link::network_map::SharedMap;
+use cvlan_link::networks;
 use cvlan_tunnel::Filter;
 use domain::base::Message;
 use domain::base::iana::{OptRcode, Rcode, Rtype};
@@ -293,7 +295,7 @@ impl Policy {
         resolvers.retain(|server| !(is_in_cvlan && self.is_virtual(server.ip())));
         let kind = |server: SocketAddr| match self.settings.role {
             Role::Machine if self.is_this_host(server) => Kind::LocalResolver,
-            _ => Kind::Listed,
+            _ => Kind::Resolver,
         };
         let path = |server| self.path(origin, server, is_tunneled(server));
         let attempt = |server| Attempt { server, path: path(server), kind: kind(server) };
@@ -349,11 +351,54 @@ impl Policy {
             (is_allowed && has_path && !self.is_virtual(server.ip())).then_some(Attempt {
                 server,
                 path,
-                kind: Kind::Listed,
+                kind: Kind::Split,
             })
         };
         let fallback = if is_root { self.default_servers(origin) } else { Vec::new() };
         servers.iter().copied().filter_map(attempt).chain(fallback).collect()
+    }
+
+    /// The servers whose failure concerns others. A machine may be in a network that blocks those outside the tunnel.
+    pub fn shared_servers(&self) -> BTreeMap<SocketAddr, SharedServer> {
+        let is_gateway = self.settings.role == Role::Gateway;
+        let resolvers = is_gateway.then(|| self.settings.resolvers.list()).unwrap_or_default();
+        let resolver = |server| (server, SharedServer { domain: ROOT.to_owned(), own: None });
+        let mut shared = BTreeMap::from_iter(resolvers.into_iter().map(resolver));
+
+        let map = self.map.read();
+        let domains = map.names().filter(|it| it.is_domain());
+        let domains = Vec::from_iter(domains.map(|it| (it.name.clone(), it.servers.clone())));
+        drop(map);
+        for (domain, servers) in domains {
+            for address in servers.iter().take(SERVERS_MAX) {
+                let server = SocketAddr::new(address.to_canonical(), PORT);
+                let own = self.own_server(server).filter(|_| !is_gateway);
+                if is_gateway || own.is_some() || self.is_tunneled(server.ip()) {
+                    shared.insert(server, SharedServer { domain: domain.clone(), own });
+                }
+            }
+        }
+        shared
+    }
+
+    /// How this machine reaches a split DNS server that it hosts, or whose subnet it routes.
+    fn own_server(&self, server: SocketAddr) -> Option<Attempt> {
+        let map = self.map.read();
+        let is_hosted = map.own_addresses().iter().any(|own| own.addr() == server.ip());
+        let lists = map.own().map(|own| [&own.networks, &own.networks_plain])?;
+        let routes = lists.map(|list| networks::parse(list.as_ref())).concat();
+        let is_routed =
+            routes.iter().any(|it| !networks::is_internet(it) && it.contains(&server.ip()));
+        drop(map);
+
+        let origin = Origin { client: server.ip(), asked: None, is_relayed: false };
+        let path = match is_hosted {
+            // In userspace mode the host does not have that address.
+            true => self.tunnel_transport.is_none().then(|| Path::Socket(SocketOptions::default())),
+            false => (is_routed && !self.is_tunneled(server.ip()))
+                .then(|| self.path(origin, server, false)),
+        };
+        Some(Attempt { server, path: path?, kind: Kind::Split })
     }
 
     fn path(&self, origin: Origin, server: SocketAddr, is_tunneled: bool) -> Path {

@@ -1,6 +1,6 @@
 //! Connects packets, the policy and the forwarder.
 
-use crate::forward::{ASKED_TIMEOUT, Forwarder, Pending, Plan, within};
+use crate::forward::{ASKED_TIMEOUT, Attempt, Forwarder, Kind, Pending, Plan, within};
 use crate::packet::{Flow, Origin, Segment, is_query};
 use crate::policy::{Decision, Policy, Remote, Role, Settings};
 use crate::reply::{MESSAGE_MAX, advertised_size, error, truncate_to_fit};
@@ -13,7 +13,7 @@ use cvlan_tunnel::Filter;
 use domain::base::iana::OptRcode;
 use parking_lot::Mutex;
 use std::io::ErrorKind;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use tokio::runtime::Handle;
@@ -149,6 +149,22 @@ impl Server {
     /// The number of queries that were not forwarded because too many were pending.
     pub fn dropped_count(&self) -> u64 {
         self.0.dropped.load(Relaxed)
+    }
+
+    /// Returns the shared servers that have stopped responding, as `Health.silent_dns_servers` has them. It also starts
+    /// the probes that are due, so call it every few seconds. Requires a Tokio runtime.
+    pub fn check_servers(&self) -> Vec<String> {
+        let watch = &self.0.forwarder.watch;
+        for probe in watch.take_probes(|| self.policy().shared_servers()) {
+            let server = self.clone();
+            tokio::spawn(async move { server.0.forwarder.probe(probe).await });
+        }
+        // A tenant learns nothing of the network of a gateway's host.
+        let address = |attempt: &Attempt| match attempt.kind {
+            Kind::Split => attempt.server.ip().to_string(),
+            _ => Ipv4Addr::UNSPECIFIED.to_string(),
+        };
+        watch.silent().iter().map(address).collect()
     }
 
     /// Handles an IP packet with any destination address. It never waits, and any thread may call it.

@@ -73,6 +73,11 @@ impl Dns {
         self.server.network_map()
     }
 
+    /// As [`cvlan_dns::Server::check_servers`].
+    pub fn check_servers(&self) -> Vec<String> {
+        self.server.check_servers()
+    }
+
     /// Sets the access rules, which decide the names that a device resolves.
     pub fn set_filter(&self, filter: Option<Arc<Filter>>) {
         self.server.set_filter(filter);

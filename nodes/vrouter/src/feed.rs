@@ -374,6 +374,7 @@ impl<'a, G: GatewayPlane> Feeder<'a, G> {
             dropped: report.dropped.iter().map(dropped).collect(),
             connections: connection_counts(&report),
             drop_counters: drop_counters(&self.plane.drops()),
+            silent_dns_servers: self.plane.check_dns_servers(),
             ..GatewayStatus::default()
         });
         Ok(())

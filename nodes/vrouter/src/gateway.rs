@@ -497,6 +497,8 @@ impl Gateway {
             let faults = self.fault().into_iter().chain(self.endpoint_fault());
             now.faults = faults.map(Fault::from).collect();
             let status = self.common.gateways.borrow().get(&self.cvlan).cloned();
+            now.silent_dns_servers =
+                status.as_ref().map(|it| it.silent_dns_servers.clone()).unwrap_or_default();
             if counted.is_none_or(|at| at.elapsed() >= HEALTH_INTERVAL)
                 && let Some(status) = status
             {

@@ -34,6 +34,11 @@ pub trait GatewayPlane {
     /// The source of the gateway's DNS answers and exit nodes. The caller keeps it up to date.
     fn network_map(&self) -> &SharedMap;
 
+    /// As [`cvlan_dns::Server::check_servers`].
+    fn check_dns_servers(&self) -> Vec<String> {
+        Vec::new()
+    }
+
     /// Returns true if the data plane can send the packets of devices to exit nodes.
     fn supports_exit_nodes(&self) -> bool {
         false
@@ -109,6 +114,10 @@ impl<G: GatewayPlane> GatewayPlane for StatsCache<G> {
 
     fn network_map(&self) -> &SharedMap {
         self.plane.network_map()
+    }
+
+    fn check_dns_servers(&self) -> Vec<String> {
+        self.plane.check_dns_servers()
     }
 
     fn supports_exit_nodes(&self) -> bool {

@@ -75,6 +75,10 @@ impl GatewayPlane for SoftwareGateway {
         self.switch.network_map()
     }
 
+    fn check_dns_servers(&self) -> Vec<String> {
+        self.switch.check_dns_servers()
+    }
+
     fn supports_exit_nodes(&self) -> bool {
         true
     }

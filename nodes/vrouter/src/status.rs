@@ -105,6 +105,8 @@ pub struct GatewayStatus {
     /// The connection table of the software data plane.
     #[serde(default)]
     pub connections: ConnectionCounts,
+    /// The DNS servers that have stopped responding; `0.0.0.0` stands for a resolver of this host.
+    pub silent_dns_servers: Vec<String>,
     /// Absent unless this vrouter runs the gateway's backup DNS server.
     pub backup_dns: Option<BackupDnsStatus>,
 }

@@ -69,6 +69,11 @@ impl CvlanSwitch {
         self.dns.network_map()
     }
 
+    /// As [`cvlan_dns::Server::check_servers`].
+    pub fn check_dns_servers(&self) -> Vec<String> {
+        self.dns.check_servers()
+    }
+
     /// Sends split DNS queries from this address. A switch that is a peer of the real gateway needs that.
     pub fn set_dns_source(&self, address: Option<IpAddr>) {
         self.dns.set_source(address);

@@ -126,6 +126,7 @@ pub(crate) async fn watch(
             }
             let ssh = ssh_report(&status);
             let lock = status.lock_report.clone().unwrap_or_default();
+            let silent_dns_servers = std::mem::take(&mut status.silent_dns_servers);
             let udp_relays = std::mem::take(&mut status.udp_relays);
             let mut relayed = report.relays.take().map(|it| it.peers).unwrap_or_default();
             if polls >= POLLS_PER_SUMMARY {
@@ -137,6 +138,7 @@ pub(crate) async fn watch(
                 };
             }
             report.relays = relay_report(&udp_relays, relayed).filter(|_| !is_down);
+            report.silent_dns_servers = if is_down { Vec::new() } else { silent_dns_servers };
             report.ssh = ssh;
             report.lock = Some(lock);
             report.ipv6_off = is_ipv6_off.then_some(true);

@@ -65,6 +65,7 @@ impl<T: Tunnel> Daemon<T> {
             enforces_rules: true,
             translates: self.stack.is_none(),
             dns: self.dns_status(),
+            silent_dns_servers: self.dns.server.check_servers(),
             drop_counters: match question.without_peers {
                 true => Vec::new(),
                 false => drop_counters(&self.tunnel.drops()),

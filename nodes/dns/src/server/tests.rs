@@ -5,6 +5,7 @@ mod forwarding;
 mod limits;
 mod names;
 mod sockets;
+mod watch;
 
 use super::*;
 use crate::host::addresses_in;

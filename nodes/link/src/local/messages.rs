@@ -336,6 +336,9 @@ pub struct Status {
     /// The selected exit nodes, the preferred one first. Empty without standbys, and from a daemon before 0.7.
     #[prost(message, repeated, tag = "42")]
     pub exits: Vec<ExitStatus>,
+    /// As in [`v1::Health`].
+    #[prost(string, repeated, tag = "43")]
+    pub silent_dns_servers: Vec<String>,
 }
 
 /// One of several selected exit nodes.

@@ -352,6 +352,10 @@ impl GatewayPlane for VppGateway {
         self.names.network_map()
     }
 
+    fn check_dns_servers(&self) -> Vec<String> {
+        self.names.check_servers()
+    }
+
     fn set_external_networks(&mut self, networks: ExternalNetworks) {
         self.external = networks;
     }

@@ -79,6 +79,11 @@ impl NameServer {
         self.switch.network_map()
     }
 
+    /// As [`cvlan_dns::Server::check_servers`].
+    pub fn check_servers(&self) -> Vec<String> {
+        self.switch.check_dns_servers()
+    }
+
     /// Sets the access rules, which decide the names that a device resolves.
     pub fn set_filter(&self, filter: Option<Arc<Filter>>) {
         self.switch.set_filter(filter);

@@ -123,6 +123,10 @@ impl AgentHealth {
         self.paths.as_deref().cloned()
     }
 
+    pub fn silent_dns_servers(&self) -> &[String] {
+        self.paths.as_deref().map_or(&[], |health| &health.silent_dns_servers)
+    }
+
     pub fn has_warning(&self) -> bool {
         self.paths.as_deref().is_some_and(cvlan_core::node::state::has_warning)
     }

@@ -375,6 +375,17 @@ impl Streams {
         self.warning_nodes().into_iter().enumerate().map(explain).collect()
     }
 
+    /// The nodes that are connected here and report a silent DNS server, each with only that part of its health.
+    pub fn dns_reports(&self) -> Vec<(NodeId, Health)> {
+        let inner = self.inner();
+        let reports = inner.by_node.iter().filter_map(|(id, stream)| {
+            let silent_dns_servers = stream.health().silent_dns_servers().to_vec();
+            let is_reported = !silent_dns_servers.is_empty();
+            is_reported.then(|| (*id, Health { silent_dns_servers, ..Health::default() }))
+        });
+        reports.collect()
+    }
+
     /// Like [`Self::health`], for the machine's lock.
     pub fn lock_report(&self, node: NodeId) -> Option<Arc<LockReport>> {
         self.stream(node)?.health().lock_report()

@@ -499,7 +499,14 @@ export interface Health {
     | LockReport
     | undefined;
   /** Absent while the data daemon does not respond, and before version 0.6. Responses of the API omit it. */
-  relays?: RelayReport | undefined;
+  relays?:
+    | RelayReport
+    | undefined;
+  /**
+   * The addresses of the split DNS servers that have not responded to it for a minute; at most 8. From a gateway,
+   * 0.0.0.0 stands for a resolver of its host. Empty before version 0.7.
+   */
+  silentDnsServers: string[];
 }
 
 /** LockReport is a machine's own report on /etc/cvlan-lock/lock. */

@@ -196,6 +196,10 @@ conditions! {
         "A site's tunnel is down", "The gateway runs, but the IPsec tunnel to a site is down.", "cvlanctl site list";
     RangeNearlyFull: "range_nearly_full", Warning, 0, "networks", &["CvlanRangeNearlyFull"],
         "A range is nearly full", "A CVLAN uses at least 80% of its addresses.", "";
+    DnsServerSilent: "dns_server_silent", Warning, 0, "dns", GENERAL,
+        "A DNS server does not respond", "A server of a split DNS domain, or a gateway's resolver, [has been silent for a minute](status.md#dns-servers).", "";
+    PersonalDns: "dns_server_silent", Notice, 0, "dns", &[],
+        "A DNS server does not respond to a laptop", "Only one machine reports that, and it is not a server.", "";
     ZoneFailing: "zone_failing", Warning, 0, "dns", GENERAL,
         "The public zone does not work", "The [check of the tenant's zone](https.md#the-check) fails, so certificate orders fail.", "cvlanctl tenant zone check";
     ZoneUnchecked: "zone_unchecked", Unknown, 0, "dns", &[],

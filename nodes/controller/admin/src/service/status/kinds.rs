@@ -1,6 +1,6 @@
 //! How each kind of resource is confirmed to work. A new kind does not compile without an answer.
 
-use super::{Snapshot, access, cluster, network, nodes, probes};
+use super::{Snapshot, access, cluster, dns, network, nodes, probes};
 use cvlan_core::id::TenantId;
 use cvlan_core::kind::KeyKind;
 use cvlan_core::state::TenantState;
@@ -70,8 +70,8 @@ pub fn health(kind: KeyKind) -> Health {
             "It has no access warning, and machines that use it are not refused.",
         ),
         KeyKind::Name => (
-            Check::None,
-            "It has no health of its own. The nodes that it leads to are servers. The controller cannot reach other addresses.",
+            Check::Tenant(dns::items),
+            "The nodes that it leads to are servers. A domain's DNS servers respond to the machine that hosts or routes them.",
         ),
         KeyKind::Rollout => {
             (Check::None, "It has no health of its own. A machine whose update failed has a fault.")

@@ -6,6 +6,7 @@
 mod access;
 pub mod cluster;
 pub mod condition;
+mod dns;
 pub mod kinds;
 mod network;
 mod nodes;
@@ -49,9 +50,17 @@ struct Snapshot<'a> {
     now_ms: u64,
     /// The warnings of the nodes that are connected to other controllers.
     remote: &'a BTreeMap<NodeId, Health>,
+    /// The nodes that report a silent DNS server.
+    dns_reports: &'a [(NodeId, Health)],
 }
 
-impl Snapshot<'_> {
+impl<'a> Snapshot<'a> {
+    /// A snapshot without the nodes' reports.
+    fn new(app: &'a App, head: &'a Head<State>) -> Self {
+        static NO_WARNINGS: BTreeMap<NodeId, Health> = BTreeMap::new();
+        Self { app, head, now_ms: now_ms(), remote: &NO_WARNINGS, dns_reports: &[] }
+    }
+
     /// Returns true while a vrouter may not have reconnected.
     fn is_starting(&self) -> bool {
         self.app.lifecycle.started.elapsed() < RECONNECT_TIME
@@ -88,7 +97,8 @@ pub fn start_probes(app: &Arc<App>) {
 /// The items that this controller finds without asking or waiting. It blocks.
 pub fn own_view(app: &App, not_ready: Option<String>) -> Vec<StatusItem> {
     let head = app.log.head();
-    let snapshot = Snapshot { app, head: &head, now_ms: now_ms(), remote: &BTreeMap::new() };
+    let dns_reports = &app.streams.dns_reports();
+    let snapshot = Snapshot { dns_reports, ..Snapshot::new(app, &head) };
     let mut items = [cluster::own_items(app, not_ready), snapshot.cluster_items()].concat();
     for tenant in head.state.tenants.values() {
         let found = snapshot.tenant_items(tenant, true).into_iter();
@@ -107,8 +117,7 @@ pub async fn report(
     controllers: Vec<StatusItem>,
 ) -> Result<StatusReport, Problem> {
     let state = &cx.head.state;
-    let snapshot =
-        Snapshot { app: &cx.app, head: &cx.head, now_ms: now_ms(), remote: &BTreeMap::new() };
+    let snapshot = Snapshot::new(&cx.app, &cx.head);
     if cx.query.flag("controllers")? && may_read_cluster(cx)? {
         let items = [controllers, cluster::member_items(&snapshot)].concat();
         return Ok(report::summarize(items, Coverage::Controllers));
@@ -139,7 +148,7 @@ pub async fn report(
             items.push(Condition::TenantsUnchecked.item_with(detail, command));
             break;
         }
-        let mut found = tenant_items(cx, tenant, remote_warnings.nodes.clone()).await?;
+        let mut found = tenant_items(cx, tenant, remote_warnings.clone()).await?;
         found.extend(nodes::unapplied_changes(&cx.app, tenant).await);
         let found = found.into_iter();
         items.extend(
@@ -173,7 +182,7 @@ fn selected_tenants(cx: &CallContext) -> Result<Vec<Arc<TenantState>>, Problem> 
 async fn tenant_items(
     cx: &CallContext,
     tenant: &Arc<TenantState>,
-    remote: Arc<BTreeMap<NodeId, Health>>,
+    remote: RemoteWarnings,
 ) -> Result<Vec<StatusItem>, Problem> {
     let may_read_users = cx.caller()?.has_permission(Permission::UsersRead, tenant.record.id);
     let scan = {
@@ -181,7 +190,11 @@ async fn tenant_items(
         let head = cx.head.clone();
         let tenant = tenant.clone();
         move || {
-            let snapshot = Snapshot { app: &app, head: &head, now_ms: now_ms(), remote: &remote };
+            let snapshot = Snapshot {
+                remote: &remote.nodes,
+                dns_reports: &remote.dns_reports,
+                ..Snapshot::new(&app, &head)
+            };
             snapshot.tenant_items(&tenant, may_read_users)
         }
     };

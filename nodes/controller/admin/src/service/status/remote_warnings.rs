@@ -11,8 +11,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::time::timeout;
 
+#[derive(Clone)]
 pub(super) struct RemoteWarnings {
     pub nodes: Arc<BTreeMap<NodeId, Health>>,
+    /// The reports of silent DNS servers, including those of this controller's machines.
+    pub dns_reports: Arc<[(NodeId, Health)]>,
     is_complete: bool,
 }
 
@@ -21,7 +24,11 @@ impl RemoteWarnings {
         let requests = responding_members(cx).map(|member| fetch(cx, MemberId(member.id)));
         let responses = join_all(requests).await;
         let is_complete = responses.iter().all(Option::is_some);
-        Self { nodes: Arc::new(responses.into_iter().flatten().flatten().collect()), is_complete }
+        let reports = responses.into_iter().flatten().flatten().chain(cx.app.streams.dns_reports());
+        let (warnings, dns_reports): (Vec<_>, Vec<_>) =
+            reports.partition(|(_, health)| health.silent_dns_servers.is_empty());
+        let nodes = Arc::new(BTreeMap::from_iter(warnings));
+        Self { nodes, dns_reports: dns_reports.into(), is_complete }
     }
 
     /// Names no controller, because a tenant's users read it too.

@@ -84,6 +84,7 @@ fn sanitize(health: v1::Health) -> v1::Health {
     v1::Health {
         unreached: texts(&health.unreached, UNREACHED_MAX),
         warnings: texts(&health.warnings, WARNINGS_MAX),
+        silent_dns_servers: texts(&health.silent_dns_servers, WARNINGS_MAX),
         faults: faults_read(&health.faults),
         lock: health.lock.as_ref().map(sanitize_lock),
         relays: health.relays.map(normalize_report),

@@ -199,7 +199,8 @@ impl RequestHandler<'_> {
                 serde_json::Value::from_iter(ids).to_string().into_bytes()
             })),
             Some(Kind::WarningNodes(false)) => Ok(self.respond_with(|app| {
-                serde_json::to_vec(&app.streams.first_warnings()).unwrap_or_default()
+                let reports = [app.streams.first_warnings(), app.streams.dns_reports()];
+                serde_json::to_vec(&reports.concat()).unwrap_or_default()
             })),
             Some(Kind::WebhookPosition(request)) => {
                 Ok(self.webhook_position(peer, &request).await?)

@@ -1,0 +1,99 @@
+//! Finds the shared DNS servers that do not respond, for the controller's status report.
+//!
+//! A machine always probes the split DNS servers that it hosts or routes. Any other server is probed from its first
+//! failed query until it responds, so an idle laptop sends nothing.
+
+use crate::forward::{Attempt, Path};
+use crate::reply::build_query;
+use domain::base::iana::Rtype;
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::io::{self, ErrorKind};
+use std::net::SocketAddr;
+use std::time::Duration;
+use tokio::time::Instant;
+
+const PROBE_INTERVAL: Duration = Duration::from_secs(15);
+/// A server is reported once it has failed for this long, which exceeds a restart.
+const SILENCE_DELAY: Duration = Duration::from_secs(60);
+/// The question `id.server. CH TXT` (RFC 4892), which a server answers or refuses without its own upstream servers.
+const IDENTITY_QUESTION: &[u8] = b"\x02id\x06server\0\0\x10\0\x03";
+const HEADER_BYTES: usize = 12;
+
+/// A server that others depend on.
+pub(crate) struct SharedServer {
+    /// A domain that it serves.
+    pub domain: String,
+    /// Set if this machine hosts or routes the server.
+    pub own: Option<Attempt>,
+}
+
+pub(crate) struct Probe {
+    pub attempt: Attempt,
+    /// A response to either counts. A forwarder may ignore the first, and a filtering resolver the second.
+    pub queries: [Vec<u8>; 2],
+}
+
+impl Probe {
+    fn new(attempt: Attempt, domain: &str) -> Option<Self> {
+        let authority = build_query(getrandom::u32().ok()? as u16, domain, Rtype::SOA)?;
+        let identity = [authority.get(..HEADER_BYTES)?, IDENTITY_QUESTION].concat();
+        Some(Self { attempt, queries: [authority, identity] })
+    }
+}
+
+struct Failure {
+    attempt: Attempt,
+    first_at: Instant,
+    last_at: Instant,
+}
+
+#[derive(Default)]
+pub(crate) struct ServerWatch {
+    failures: Mutex<BTreeMap<SocketAddr, Failure>>,
+    probed_at: Mutex<Option<Instant>>,
+}
+
+impl ServerWatch {
+    /// Any response ends a failure, even SERVFAIL. So does a transport's refusal to send, which access rules cause.
+    pub fn record(&self, attempt: &Attempt, result: &io::Result<Vec<u8>>) {
+        let has_failed = result.as_ref().is_err_and(|error| {
+            error.kind() == ErrorKind::TimedOut || matches!(attempt.path, Path::Socket(_))
+        });
+        let mut failures = self.failures.lock();
+        if has_failed {
+            let last_at = Instant::now();
+            let first_at = failures.get(&attempt.server).map_or(last_at, |it| it.first_at);
+            let failure = Failure { attempt: attempt.clone(), first_at, last_at };
+            failures.insert(attempt.server, failure);
+        } else {
+            failures.remove(&attempt.server);
+        }
+    }
+
+    /// Returns no probes until they are due. It forgets the servers that are not `shared`.
+    pub fn take_probes(
+        &self,
+        shared: impl FnOnce() -> BTreeMap<SocketAddr, SharedServer>,
+    ) -> Vec<Probe> {
+        let mut probed_at = self.probed_at.lock();
+        if probed_at.is_some_and(|at| at.elapsed() < PROBE_INTERVAL) {
+            return Vec::new();
+        }
+        *probed_at = Some(Instant::now());
+
+        let shared = shared();
+        let mut failures = self.failures.lock();
+        failures.retain(|server, _| shared.contains_key(server));
+        let probe = |(server, SharedServer { domain, own })| {
+            Probe::new(own.or_else(|| Some(failures.get(&server)?.attempt.clone()))?, &domain)
+        };
+        shared.into_iter().filter_map(probe).collect()
+    }
+
+    pub fn silent(&self) -> Vec<Attempt> {
+        let failures = self.failures.lock();
+        let lasting = failures.values().filter(|it| it.last_at - it.first_at >= SILENCE_DELAY);
+        lasting.map(|it| it.attempt.clone()).collect()
+    }
+}
