@@ -97,6 +97,7 @@ pub struct UdpSettings {
 /// A running relay. Dropping it stops its threads, and frees the port.
 pub struct UdpServer {
     address: SocketAddr,
+    pub pairs: Arc<Pairs>,
     stop: Arc<Stop>,
     threads: Vec<JoinHandle<()>>,
 }
@@ -123,7 +124,7 @@ impl UdpServer {
 
         let event = eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?;
         let stop = Arc::new(Stop { is_set: AtomicBool::new(false), event });
-        let mut server = Self { address, stop, threads: Vec::new() };
+        let mut server = Self { address, pairs: pairs.clone(), stop, threads: Vec::new() };
         for socket in [socket].into_iter().chain(further) {
             let (pairs, counters, stop) = (pairs.clone(), counters.clone(), server.stop.clone());
             server.threads.push(Builder::new().name("udp-relay".to_owned()).spawn(move || {

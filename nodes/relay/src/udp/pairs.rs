@@ -12,7 +12,7 @@ use cvlan_base::net::udp_relay::{
     RelayKey, Token, is_path_message,
 };
 use parking_lot::Mutex;
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::hash::{BuildHasher, RandomState};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::PoisonError;
@@ -85,6 +85,8 @@ struct Table {
     by_channel: HashMap<Channel, Pair>,
     channels: HashMap<Token, Channel>,
     holders: HashMap<Holder, Usage>,
+    /// Their tickets count as expired. Only a controller's relay knows any.
+    revoked: HashSet<Holder>,
     /// Channels are random, so a datagram from before a restart does not hit another pair.
     channel_hasher: RandomState,
 }
@@ -190,7 +192,8 @@ impl Pairs {
         if !self.key.verify(token, credentials) {
             return Some(ControlBody::Refused(Refusal::WrongKey));
         }
-        if credentials.expires_s <= now.unix_s {
+        if credentials.expires_s <= now.unix_s || self.read().revoked.contains(&credentials.holder)
+        {
             return Some(ControlBody::Refused(Refusal::Expired));
         }
         // A probe has no cookie, and must not report a full relay as usable.
@@ -209,6 +212,15 @@ impl Pairs {
     pub(super) fn take_sweep(&self, now: Instant, interval: Duration) -> bool {
         let due = now.saturating_duration_since(self.started).div_duration_f64(interval) as u64;
         self.sweep.load(Relaxed) < due && self.sweep.fetch_max(due, Relaxed) < due
+    }
+
+    /// Replaces the holders that may not bind, and frees their ends.
+    pub fn set_revoked(&self, revoked: HashSet<Holder>, now: Instant) {
+        if self.read().revoked != revoked {
+            let mut table = self.write();
+            table.revoked = revoked;
+            table.remove_expired(now);
+        }
     }
 
     /// Frees the ends that were not refreshed.
@@ -262,7 +274,8 @@ impl Table {
 
     fn remove_expired(&mut self, now: Instant) {
         self.by_channel.retain(|_, pair| {
-            let expired = pair.ends.iter_mut().filter_map(|it| it.take_if(|it| it.expires <= now));
+            let is_over = |end: &mut End| end.expires <= now || self.revoked.contains(&end.holder);
+            let expired = pair.ends.iter_mut().filter_map(|it| it.take_if(is_over));
             for end in expired {
                 if let Some(usage) = self.holders.get_mut(&end.holder) {
                     usage.pairs -= 1;

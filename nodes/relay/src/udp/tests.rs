@@ -105,6 +105,22 @@ fn nothing_is_stored_without_a_ticket_and_a_proved_address() {
 }
 
 #[test]
+fn a_revoked_holder_loses_its_ends_until_it_is_enabled_again() {
+    let mut model = Model::new(RateLimit::NONE);
+    let channel = model.bind(1, 12);
+    model.bind(2, 12);
+    let cookie = model.cookie(1);
+    model.pairs.set_revoked([ticket(1).holder].into(), model.now.instant);
+    assert_eq!([1, 2].map(|port| model.receivers(port, channel)), [NOBODY; 2]);
+    let reply = model.reply(1, &request(&ticket(1), 12, cookie));
+    assert_eq!(reply, ControlBody::Refused(Refusal::Expired));
+
+    model.pairs.set_revoked([].into(), model.now.instant);
+    model.bind(1, 12);
+    assert_eq!(model.receivers(1, channel), [2]);
+}
+
+#[test]
 fn datagrams_pass_only_between_the_ends_of_their_pair() {
     let mut model = Model::new(RateLimit::NONE);
     let first = model.bind(1, 12);

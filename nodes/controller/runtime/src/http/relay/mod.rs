@@ -26,7 +26,7 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 /// Log changes are batched for this long before the connected clients are rechecked.
-const RECHECK_DELAY: Duration = Duration::from_millis(100);
+pub const RECHECK_DELAY: Duration = Duration::from_millis(100);
 
 impl Controller for App {
     fn authorize(&self, key: &Key) -> Option<Identity> {
