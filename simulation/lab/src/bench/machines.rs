@@ -55,6 +55,12 @@ pub(super) fn machines<const COUNT: usize>(bench: &Bench) -> anyhow::Result<Samp
     on_tokio(async {
         let connected = ConnectedFleet::connect(&controller, COUNT, None).await?;
         let change = connected.create_device(&controller, 0).await?;
+        let asked = Instant::now();
+        controller
+            .target()?
+            .once("GET", "/api/v1/status", &headers(&connected.bearer), b"")
+            .await?;
+        let status = asked.elapsed();
 
         let crashed = Instant::now();
         tokio::task::block_in_place(|| controller.crash_and_restart())?;
@@ -71,6 +77,7 @@ pub(super) fn machines<const COUNT: usize>(bench: &Bench) -> anyhow::Result<Samp
             ("machines", COUNT.to_string()),
             ("cpu_ms", format!("{:.2}", connected.cpu.as_secs_f64() * 1000.0 / COUNT as f64)),
             ("change_ms", change.as_millis().to_string()),
+            ("status_ms", status.as_millis().to_string()),
             ("ready_s", format!("{:.2}", ready.as_secs_f64())),
             ("back_s", format!("{:.2}", reconnected.as_secs_f64())),
             ("kib", format!("{:.1}", connected.kib)),
