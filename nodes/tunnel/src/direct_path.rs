@@ -1,4 +1,7 @@
 //! Liveness of a direct path to a peer: when to probe it, and when to suspect it. No I/O, no clock.
+//!
+//! A packet from the peer proves only the other direction. So a sender pings while it sends, and trusts the path only
+//! while the count of packets in the pongs grows.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -6,18 +9,16 @@ use std::time::{Duration, Instant};
 
 /// The path is probed if nothing is received for this long after sending.
 pub(crate) const PROBE_DELAY: Duration = Duration::from_millis(500);
-/// Minimum time from a pong to the next probe, on a path with one-way traffic.
-const ONE_WAY_PROBE_INTERVAL: Duration = Duration::from_secs(3);
-/// The same through a UDP relay, whose failure may pause a connection for two seconds at most.
-const RELAYED_PROBE_INTERVAL: Duration = Duration::from_millis(800);
+/// The same if packets are received, for a verified path and for another one.
+const CHECK_DELAY: Duration = Duration::from_secs(1);
+const VERIFY_DELAY: Duration = Duration::from_millis(100);
 /// NAT mappings may have expired after this long without receiving anything.
 const STALE_AFTER: Duration = Duration::from_secs(10);
-/// NAT mappings expire on an idle path. A ping at this interval keeps it open: if the relay also
-/// fails, nothing else could reach the peer.
-const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(20);
-/// Keepalive pings are sent up to this much early so that they coalesce, because each step visits
-/// all peers.
+/// Keeps the NAT mappings open until the pair is idle, and afterwards if no TCP relay can find the peer.
+pub(crate) const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(20);
+/// Keepalive pings and checks are sent up to this much early so that they coalesce, because each step visits all peers.
 const KEEPALIVE_COALESCE_WINDOW: Duration = Duration::from_secs(2);
+const CHECK_COALESCE_WINDOW: Duration = Duration::from_millis(250);
 /// Minimum timeout for a pong.
 pub(crate) const PONG_TIMEOUT_MIN: Duration = Duration::from_millis(200);
 /// Number of unanswered pings after which a path is lost.
@@ -28,9 +29,9 @@ const ROUND_TRIP_WINDOW: Duration = Duration::from_secs(60);
 const FASTER_PONGS_TO_SWITCH: u32 = 3;
 /// Maximum number of other paths whose pongs are counted.
 const FASTER_PATHS_MAX: usize = 32;
-/// Time allowed for WireGuard packets to arrive on a new path.
-const VERIFY_TIMEOUT: Duration = Duration::from_secs(2);
-/// Fewer packets prove nothing. The peer does not count one whose relayed copy arrives first.
+/// Time allowed for WireGuard packets to arrive on a path.
+pub(crate) const VERIFY_TIMEOUT: Duration = Duration::from_secs(2);
+/// The loss of fewer packets proves nothing.
 const VERIFY_PACKETS_MIN: u32 = 8;
 
 /// Returns true if less than `limit` has passed since `at`.
@@ -65,6 +66,15 @@ impl LowestRoundTrip {
     }
 }
 
+/// What a pong shows of its path.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct PathPong {
+    pub from: SocketAddr,
+    pub round_trip: Duration,
+    /// The number of WireGuard packets that the peer has received on the path; `None` from an app.
+    pub packets: Option<u32>,
+}
+
 /// A path on which a ping was answered.
 #[derive(Clone, Debug)]
 pub(crate) struct DirectPath {
@@ -80,13 +90,20 @@ pub(crate) struct DirectPath {
     probe_due: Option<Instant>,
     probe_sent: Option<Instant>,
     missed_pongs: u32,
-    /// When the last probe was answered.
-    last_pong: Option<Instant>,
-    one_way_probe_interval: Duration,
-    /// When the first packet was sent, and whether any is known to have arrived.
-    first_sent: Option<Instant>,
-    verified: bool,
-    sent_packets: u32,
+    pub last_pong: Instant,
+    /// The count in that pong; `None` for an app, which counts no packets.
+    peer_packets: Option<u32>,
+    /// The last check has shown that packets arrive.
+    is_verified: bool,
+    pub was_verified: bool,
+    /// When the first packet since the last check was sent.
+    unchecked_since: Option<Instant>,
+    /// When the oldest unanswered check was sent.
+    checked_at: Option<Instant>,
+    /// When the first packet since the last growth of the count was sent, and how many there have been.
+    uncounted: Option<(Instant, u32)>,
+    /// The pair is idle, so the path gets no keepalives.
+    pub is_dormant: bool,
 }
 
 /// The action that a path needs.
@@ -101,33 +118,42 @@ pub(crate) enum PathAction {
 }
 
 impl DirectPath {
-    pub fn new(endpoint: SocketAddr, round_trip: Duration, now: Instant) -> Self {
+    pub fn new(pong: PathPong, now: Instant) -> Self {
         Self {
-            endpoint,
-            round_trip,
-            lowest_round_trip: LowestRoundTrip::new(round_trip, now),
+            endpoint: pong.from,
+            round_trip: pong.round_trip,
+            lowest_round_trip: LowestRoundTrip::new(pong.round_trip, now),
             faster_pongs: BTreeMap::new(),
             last_received: now,
             suspect: false,
             probe_due: None,
             probe_sent: None,
             missed_pongs: 0,
-            last_pong: None,
-            one_way_probe_interval: ONE_WAY_PROBE_INTERVAL,
-            first_sent: None,
-            verified: false,
-            sent_packets: 0,
+            last_pong: now,
+            peer_packets: pong.packets,
+            is_verified: false,
+            was_verified: false,
+            unchecked_since: None,
+            checked_at: None,
+            uncounted: None,
+            is_dormant: false,
         }
-    }
-
-    /// The liveness of a channel at the UDP relay with this address.
-    pub fn through_relay(relay: SocketAddr, round_trip: Duration, now: Instant) -> Self {
-        Self { one_way_probe_interval: RELAYED_PROBE_INTERVAL, ..Self::new(relay, round_trip, now) }
     }
 
     /// Returns true if packets should also go through the relay.
     pub fn is_suspect(&self, now: Instant) -> bool {
-        self.suspect || !self.verified || !within(now, self.last_received, STALE_AFTER)
+        self.suspect || !self.is_verified || self.is_stale(now)
+    }
+
+    pub fn is_stale(&self, now: Instant) -> bool {
+        !within(now, self.last_received, STALE_AFTER)
+    }
+
+    /// Returns true if the path has passed only pings for this long.
+    pub fn drops_packets(&self, time: Duration) -> bool {
+        self.uncounted.is_some_and(|(since, count)| {
+            !self.is_verified && count >= VERIFY_PACKETS_MIN && !within(self.last_pong, since, time)
+        })
     }
 
     /// Records a pong on another path. Returns true if that path should take over.
@@ -155,35 +181,37 @@ impl DirectPath {
 
     /// Records a sent packet to which the peer is likely to reply.
     pub fn record_sent(&mut self, now: Instant) {
-        self.first_sent.get_or_insert(now);
-        self.sent_packets = self.sent_packets.saturating_add(1);
+        self.is_dormant = false;
+        let (_, count) = self.uncounted.get_or_insert((now, 0));
+        *count = count.saturating_add(1);
+        if self.peer_packets.is_some() || !self.is_verified {
+            self.unchecked_since.get_or_insert(now);
+        }
         if self.probe_due.is_none() && self.probe_sent.is_none() {
-            let is_suspect = self.suspect || !within(now, self.last_received, STALE_AFTER);
-            let next_probe = self
-                .last_pong
-                .map(|at| at + self.one_way_probe_interval)
-                .max(Some(now + PROBE_DELAY));
-            self.probe_due = if is_suspect { Some(now) } else { next_probe };
+            let is_suspect = self.suspect || self.is_stale(now);
+            self.probe_due = Some(if is_suspect { now } else { now + PROBE_DELAY });
         }
     }
 
     /// Records a received WireGuard packet.
     pub fn record_packet(&mut self, now: Instant) {
         self.confirm(now);
-        self.verified = true;
     }
 
-    /// Records a pong; `packets` is the number of WireGuard packets that the peer has received.
-    /// Returns false if the network passes only pings.
-    pub fn record_pong(&mut self, round_trip: Duration, packets: u32, now: Instant) -> bool {
-        self.last_pong = self.probe_sent.map(|_| now).or(self.last_pong);
+    pub fn record_pong(&mut self, pong: PathPong, now: Instant) {
         self.confirm(now);
-        self.round_trip = round_trip;
-        self.lowest_round_trip.record(round_trip, now);
-        self.verified |= packets > 0;
-        self.verified
-            || self.sent_packets < VERIFY_PACKETS_MIN
-            || self.first_sent.is_none_or(|first_sent| within(now, first_sent, VERIFY_TIMEOUT))
+        self.last_pong = now;
+        self.round_trip = pong.round_trip;
+        self.lowest_round_trip.record(pong.round_trip, now);
+
+        let before = std::mem::replace(&mut self.peer_packets, pong.packets);
+        if pong.packets.is_none() || pong.packets != before {
+            // A packet that was sent after the ping may have overtaken it, so the next check needs a later one.
+            (self.unchecked_since, self.checked_at, self.uncounted) = (None, None, None);
+            (self.is_verified, self.was_verified) = (true, true);
+        } else if self.checked_at.take_if(|at| *at + pong.round_trip <= now).is_some() {
+            self.is_verified = false;
+        }
     }
 
     fn confirm(&mut self, now: Instant) {
@@ -203,20 +231,34 @@ impl DirectPath {
         (self.suspect, self.probe_due, self.probe_sent) = (true, None, None);
     }
 
-    /// When [`Self::step`] is due.
-    pub fn due(&self) -> Instant {
+    /// When [`Self::step`] is due, and how much earlier it may act.
+    fn next_step(&self) -> Option<(Instant, Duration)> {
         if let Some(probe_sent) = self.probe_sent {
-            return probe_sent + PONG_TIMEOUT_MIN.max(self.round_trip * 3);
+            return Some((probe_sent + PONG_TIMEOUT_MIN.max(self.round_trip * 3), Duration::ZERO));
         }
-        let keepalive_due = self.last_received + KEEPALIVE_INTERVAL;
-        self.probe_due.map_or(keepalive_due, |probe_due| probe_due.min(keepalive_due))
+        let probe = self.probe_due.map(|at| (at, Duration::ZERO));
+        let check = self.unchecked_since.map(|since| match self.is_verified {
+            true => (since + CHECK_DELAY, CHECK_COALESCE_WINDOW),
+            false => (since + VERIFY_DELAY, Duration::ZERO),
+        });
+        let keepalive = (self.last_received + KEEPALIVE_INTERVAL, KEEPALIVE_COALESCE_WINDOW);
+        let keepalive = (!self.is_dormant).then_some(keepalive);
+        [probe, check, keepalive].into_iter().flatten().min()
+    }
+
+    /// When [`Self::step`] is due.
+    pub fn due(&self) -> Option<Instant> {
+        self.next_step().map(|(at, _)| at)
     }
 
     /// Returns the action that is due now. The caller sends any ping.
     pub fn step(&mut self, now: Instant) -> PathAction {
-        let is_idle = self.probe_due.is_none() && self.probe_sent.is_none();
-        if now + (if is_idle { KEEPALIVE_COALESCE_WINDOW } else { Duration::ZERO }) < self.due() {
+        if self.next_step().is_none_or(|(at, window)| now + window < at) {
             return PathAction::Nothing;
+        }
+        // The peer's workers may count a packet some time after its pong has left.
+        if self.unchecked_since.take_if(|since| !within(now, *since, VERIFY_DELAY)).is_some() {
+            self.checked_at.get_or_insert(now);
         }
         let unanswered = self.probe_sent.is_some();
         (self.probe_due, self.probe_sent) = (None, Some(now));
@@ -232,26 +274,31 @@ impl DirectPath {
 mod tests {
     use super::*;
 
+    fn pong(packets: u32) -> PathPong {
+        let from = ([192, 0, 2, 1], 1).into();
+        PathPong { from, round_trip: Duration::ZERO, packets: Some(packets) }
+    }
+
     #[test]
     fn one_uncounted_packet_does_not_end_a_path() {
         for (sent, is_kept) in [(1, true), (VERIFY_PACKETS_MIN, false)] {
             let now = Instant::now();
-            let mut path = DirectPath::new(([192, 0, 2, 1], 1).into(), Duration::ZERO, now);
+            let mut path = DirectPath::new(pong(5), now);
             (0..sent).for_each(|_| path.record_sent(now));
+            path.record_pong(pong(5), now + VERIFY_TIMEOUT);
 
-            assert_eq!(path.record_pong(Duration::ZERO, 0, now + VERIFY_TIMEOUT), is_kept);
+            assert_eq!(path.drops_packets(VERIFY_TIMEOUT), !is_kept);
             assert!(path.is_suspect(now), "packets still take the relay too");
         }
     }
 
     #[test]
     fn keepalive_pings_are_coalesced() {
-        let (now, at) = (Instant::now(), SocketAddr::from(([192, 0, 2, 1], 1)));
-        let path =
-            |last_received| DirectPath::new(at, Duration::from_millis(60), now + last_received);
+        let now = Instant::now();
+        let path = |last_received| DirectPath::new(pong(0), now + last_received);
         let mut paths =
             [Duration::ZERO, KEEPALIVE_COALESCE_WINDOW, KEEPALIVE_COALESCE_WINDOW * 2].map(path);
-        let due = paths[0].due();
+        let due = paths[0].due().unwrap();
         let needs = |paths: &mut [DirectPath; 3]| paths.each_mut().map(|path| path.step(due));
         assert_eq!(needs(&mut paths), [PathAction::Ping, PathAction::Ping, PathAction::Nothing]);
         assert_eq!(

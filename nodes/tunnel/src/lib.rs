@@ -48,6 +48,7 @@
     )
 )]
 
+mod activity;
 mod address_plan;
 mod bounds;
 mod clock;
@@ -94,6 +95,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+pub use activity::Activity;
 pub use address_plan::{AcceptedRoutes, Conflict, LocalPart};
 pub use clock::uptime_ms;
 pub use consent::{ClosedNetworks, Consent};
@@ -426,6 +428,11 @@ pub trait Tunnel: Send {
     /// Signals a resume from sleep: peers may have expired their sessions, and NAT mappings may be
     /// gone. The next tick probes them.
     fn resume_from_sleep(&mut self) {}
+
+    /// The signal with which an idle tunnel asks for an early [`Self::tick`].
+    fn activity(&self) -> Arc<Activity> {
+        Arc::default()
+    }
 
     /// Per-peer statistics, ordered by key.
     fn stats(&self) -> impl Future<Output = Vec<PeerStats>> + Send;

@@ -4,7 +4,7 @@
 //! "CVP1" ‖ 8 bytes of SHA-256(sender's key) ‖ 12 random bytes ‖ ChaCha20-Poly1305(kind u8 ‖ body)
 //!
 //! Ping, over UDP          id u64 ‖ zero padding, in an MtuProbe
-//! Pong, over UDP          id u64 ‖ packets u32 ‖ 1 if the sender supports MTU probes
+//! Pong, over UDP          id u64 ‖ packets u32 ‖ 1 if the sender supports MTU probes ‖ their largest MTU u16, since 0.7
 //! Invite, over the relay  id u64 ‖ relay_ms u16 ‖ count u8 ‖ count × (IPv6 address ‖ port u16)
 //! InviteReply             the same
 //! RelayInvite             empty; since 0.6
@@ -14,7 +14,7 @@
 //! bytes distinguish the two. Readers ignore bytes after a body, so that later versions can add
 //! fields.
 
-use crate::{MTU, PublicKey};
+use crate::{MTU, MTU_MAX, PublicKey};
 use chacha20poly1305::aead::{Aead, KeyInit};
 use chacha20poly1305::{ChaCha20Poly1305, Nonce};
 use cvlan_base::net::relay::PATH_MESSAGE_MAGIC as MAGIC;
@@ -26,10 +26,9 @@ const SENDER_BYTES: usize = 8;
 const NONCE_BYTES: usize = 12;
 const HEADER_BYTES: usize = MAGIC.len() + SENDER_BYTES + NONCE_BYTES;
 const TAG_BYTES: usize = 16;
-/// Maximum message size: that of a WireGuard datagram with a full-MTU packet. Released versions
-/// read 1,232 bytes.
-const MESSAGE_MAX: usize = MTU as usize + WIREGUARD_OVERHEAD;
-const WIREGUARD_OVERHEAD: usize = 32;
+/// Maximum message size: that of a WireGuard datagram with the largest packet.
+const MESSAGE_MAX: usize = MTU_MAX as usize + WIREGUARD_OVERHEAD;
+pub(crate) const WIREGUARD_OVERHEAD: usize = 32;
 /// Maximum number of addresses in a [`HolePunch`].
 const PUBLIC_ADDRESSES_MAX: usize = 4;
 
@@ -40,9 +39,9 @@ pub(crate) type Sender = [u8; SENDER_BYTES];
 pub(crate) enum Message {
     /// Probes a path.
     Ping(u64),
-    /// A ping padded to WireGuard's largest datagram, to probe the path MTU. It is decoded as a
+    /// A ping with the size of a WireGuard datagram whose packet fills this MTU. It is decoded as a
     /// [`Message::Ping`].
-    MtuProbe(u64),
+    MtuProbe(u64, u16),
     /// The reply to a ping, sent to its source address.
     Pong {
         /// The ping's id.
@@ -50,8 +49,8 @@ pub(crate) enum Message {
         /// Number of WireGuard packets received from that address. Some networks pass pings but
         /// drop WireGuard.
         packets: u32,
-        /// The sender supports [`Message::MtuProbe`].
-        supports_mtu_probe: bool,
+        /// The largest MTU whose [`Message::MtuProbe`] the sender reads, if it reads any.
+        probe_mtu_max: Option<u16>,
     },
     /// Asks a peer, through the relay, to ping this machine.
     Invite(HolePunch),
@@ -182,23 +181,23 @@ impl PeerKeys {
     pub fn seal(&self, message: &Message) -> Option<Vec<u8>> {
         let (kind, body) = match message {
             Message::Ping(id) => (1, id.to_be_bytes().to_vec()),
-            Message::MtuProbe(id) => return self.seal_mtu_probe(*id, MTU),
-            Message::Pong { id, packets, supports_mtu_probe } => {
-                let supports_mtu_probe = [u8::from(*supports_mtu_probe)];
-                (2, [&id.to_be_bytes()[..], &packets.to_be_bytes(), &supports_mtu_probe].concat())
+            Message::MtuProbe(id, mtu) => {
+                let mut body = id.to_be_bytes().to_vec();
+                let size = usize::from(*mtu) + WIREGUARD_OVERHEAD;
+                body.resize(size - HEADER_BYTES - 1 - TAG_BYTES, 0);
+                (1, body)
+            }
+            Message::Pong { id, packets, probe_mtu_max } => {
+                let mut body = [&id.to_be_bytes()[..], &packets.to_be_bytes()].concat();
+                body.push(probe_mtu_max.is_some().into());
+                body.extend(probe_mtu_max.iter().flat_map(|mtu| mtu.to_be_bytes()));
+                (2, body)
             }
             Message::Invite(hole_punch) => (3, hole_punch.encode()),
             Message::InviteReply(hole_punch) => (4, hole_punch.encode()),
             Message::RelayInvite => (5, Vec::new()),
         };
         self.encrypt(kind, &body)
-    }
-
-    /// A ping with the size of a WireGuard datagram whose packet fills this MTU.
-    pub fn seal_mtu_probe(&self, id: u64, mtu: u16) -> Option<Vec<u8>> {
-        let mut body = id.to_be_bytes().to_vec();
-        body.resize(usize::from(mtu) + WIREGUARD_OVERHEAD - HEADER_BYTES - 1 - TAG_BYTES, 0);
-        self.encrypt(1, &body)
     }
 
     fn encrypt(&self, kind: u8, body: &[u8]) -> Option<Vec<u8>> {
@@ -231,11 +230,10 @@ impl Message {
             1 => Some(Message::Ping(id()?)),
             2 => {
                 let packets = u32::from_be_bytes(*body.get(8..)?.first_chunk()?);
-                Some(Message::Pong {
-                    id: id()?,
-                    packets,
-                    supports_mtu_probe: body.get(12) == Some(&1),
-                })
+                let stated = body.get(13..).and_then(<[u8]>::first_chunk);
+                let mtu = stated.map_or(MTU, |bytes| u16::from_be_bytes(*bytes).max(MTU));
+                let probe_mtu_max = (body.get(12) == Some(&1)).then_some(mtu);
+                Some(Message::Pong { id: id()?, packets, probe_mtu_max })
             }
             3 => HolePunch::decode(body).map(Message::Invite),
             4 => HolePunch::decode(body).map(Message::InviteReply),
@@ -273,7 +271,7 @@ mod tests {
         let [a, b, c] = [1, 2, 3].map(|n| OwnKey::new([n; 32]));
         for message in [
             Message::Ping(7),
-            Message::Pong { id: u64::MAX, packets: 3, supports_mtu_probe: true },
+            Message::Pong { id: u64::MAX, packets: 3, probe_mtu_max: Some(MTU_MAX) },
             Message::Invite(hole_punch(&["192.0.2.1:1", "[2001:db8::1]:65535"])),
             Message::InviteReply(hole_punch(&[])),
             Message::RelayInvite,
@@ -301,13 +299,15 @@ mod tests {
     #[test]
     fn mtu_probe_has_full_datagram_size_and_decodes_as_a_ping() {
         let [a, b] = [1, 2].map(|n| OwnKey::new([n; 32]));
-        let packet = a.peer_keys(&b.public).seal(&Message::MtuProbe(7)).unwrap();
+        let packet = a.peer_keys(&b.public).seal(&Message::MtuProbe(7, MTU)).unwrap();
         assert_eq!(packet.len(), 1_452);
         assert_eq!(b.peer_keys(&a.public).open(&packet), Some(Message::Ping(7)));
-        // Released versions do not advertise support for it.
-        let pong = [&[2][..], &[0; 12]].concat();
-        let expected = Message::Pong { id: 0, packets: 0, supports_mtu_probe: false };
-        assert_eq!(Message::decode(&pong), Some(expected));
+        // The first versions read no probe, and 0.6 none beyond the default MTU.
+        for (suffix, probe_mtu_max) in [(&[][..], None), (&[1], Some(MTU))] {
+            let pong = [&[2][..], &[0; 12], suffix].concat();
+            let expected = Message::Pong { id: 0, packets: 0, probe_mtu_max };
+            assert_eq!(Message::decode(&pong), Some(expected));
+        }
     }
 
     #[test]

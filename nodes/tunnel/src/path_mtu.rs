@@ -3,18 +3,21 @@
 //!
 //! ```text
 //!  unknown ─ MTU probe ─┬─ pong ───────────────────────────────► full MTU ─┐
-//!     ▲                 └─ 3 lost, while other packets arrive ─► low MTU ──┤
-//!     └──── a minute later, or when packets get no reply; if in use ───────┘
+//!     ▲                 └─ 4 lost, while small pings pass ─────► low MTU ──┤
+//!     └──── a second later while large packets are sent, else a minute ────┘
 //! ```
 
-use crate::direct_path::{MISSED_PONGS_MAX, PONG_TIMEOUT_MIN};
+use crate::direct_path::PONG_TIMEOUT_MIN;
 use std::time::{Duration, Instant};
 
 /// Interval between probes of a path, because networks change.
 const PROBE_INTERVAL: Duration = Duration::from_secs(60);
-/// The shorter interval that applies once packets go unanswered, because they may have been too
-/// large.
-const SUSPECT_PROBE_INTERVAL: Duration = Duration::from_secs(2);
+/// The shorter interval while large datagrams are sent.
+const BUSY_PROBE_INTERVAL: Duration = Duration::from_secs(1);
+/// Any path that carries IPv6 passes a smaller datagram.
+const LARGE_BYTES: usize = 1_200;
+/// Number of lost probes in a row that prove a black hole. Congestion loses single ones.
+const LOST_PROBES_MAX: u32 = 4;
 
 /// Tracks whether one path carries full-size datagrams.
 #[derive(Clone, Copy, Debug, Default)]
@@ -35,12 +38,15 @@ impl PathMtu {
         self.next.get_or_insert(now);
     }
 
-    /// Brings the next probe forward, because sent packets got no reply.
-    pub fn mark_suspect(&mut self, now: Instant) {
+    /// Brings the next probe forward if the datagram is large.
+    pub fn record_sent(&mut self, size: usize, now: Instant) {
+        if size < LARGE_BYTES || self.is_black_hole {
+            return;
+        }
         if let (None, Some(next), Some(last_verdict)) =
             (self.probe_sent, self.next, self.last_verdict)
         {
-            self.next = Some(next.min(now.max(last_verdict + SUSPECT_PROBE_INTERVAL)));
+            self.next = Some(next.min(now.max(last_verdict + BUSY_PROBE_INTERVAL)));
         }
     }
 
@@ -49,27 +55,22 @@ impl PathMtu {
         self.next
     }
 
-    /// Returns true if the caller should send an MTU probe now. `last_received` is the time of the
-    /// last packet on the path; `None` while the peer is idle or the path is suspect.
-    pub fn step(
-        &mut self,
-        last_received: Option<Instant>,
-        round_trip: Duration,
-        now: Instant,
-    ) -> bool {
+    /// Returns true if the caller should send an MTU probe now. `last_pong` is the time of the
+    /// last reply to a small ping; `None` while the peer is idle or the path is suspect.
+    pub fn step(&mut self, last_pong: Option<Instant>, round_trip: Duration, now: Instant) -> bool {
         if self.next.is_none_or(|at| now < at) {
             return false;
         }
         let probe_sent = self.probe_sent.take();
-        let Some(last_received) = last_received else {
+        let Some(last_pong) = last_pong else {
             (self.next, self.lost_probes) = (None, 0);
             return false;
         };
         (self.next, self.last_verdict) = (Some(now + PROBE_INTERVAL), Some(now));
         if let Some(probe_sent) = probe_sent {
             // A completely silent path is no evidence of an MTU problem.
-            self.lost_probes = if last_received > probe_sent { self.lost_probes + 1 } else { 0 };
-            if self.lost_probes == MISSED_PONGS_MAX {
+            self.lost_probes = if last_pong > probe_sent { self.lost_probes + 1 } else { 0 };
+            if self.lost_probes == LOST_PROBES_MAX {
                 (self.is_black_hole, self.lost_probes) = (true, 0);
             }
             if self.lost_probes == 0 {
@@ -102,23 +103,22 @@ mod tests {
         // A broken path loses small pings too.
         assert!(width.step(Some(start), round_trip, at(1)));
         assert!(!width.step(Some(start), round_trip, at(201)) && !width.is_black_hole);
-        for ms in [60_201, 60_401, 60_601] {
+        for ms in [60_201, 60_401, 60_601, 60_801] {
             assert!(
                 width.step(Some(at(ms - 1)), round_trip, at(ms)) && !width.is_black_hole,
                 "{ms}"
             );
         }
-        assert!(!width.step(Some(at(60_800)), round_trip, at(60_801)) && width.is_black_hole);
+        assert!(!width.step(Some(at(61_000)), round_trip, at(61_001)) && width.is_black_hole);
         // The peer is idle for a while.
-        assert!(!width.step(None, round_trip, at(120_801)) && width.due().is_none());
+        assert!(!width.step(None, round_trip, at(121_001)) && width.due().is_none());
         width.start(at(200_000));
         assert!(width.step(Some(at(200_000)), round_trip, at(200_000)) && width.is_black_hole);
         width.record_reply(at(200_020));
         assert!(!width.is_black_hole && width.due() == Some(at(260_020)));
-        // A transfer hangs.
-        width.mark_suspect(at(200_500));
-        assert_eq!(width.due(), Some(at(202_020)));
-        width.mark_suspect(at(210_000));
-        assert_eq!(width.due(), Some(at(202_020)));
+        width.record_sent(100, at(200_500));
+        assert_eq!(width.due(), Some(at(260_020)));
+        width.record_sent(1_452, at(200_500));
+        assert_eq!(width.due(), Some(at(201_020)));
     }
 }

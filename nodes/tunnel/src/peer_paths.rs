@@ -3,13 +3,13 @@
 //!
 //! A path change does not affect a session.
 
-use crate::PublicKey;
-use crate::datagram::{DatagramKind, OutgoingMessage, RelayChannel, SendVia};
+use crate::datagram::{DatagramKind, DatagramSource, OutgoingMessage, RelayChannel, SendVia};
 use crate::disco::{DiscoKey, disco_sender};
 use crate::message::{Message, OwnKey, Sender, sender, sender_of};
 use crate::peer_path::{PeerPath, Received, StepContext};
 use crate::public_address::PublicAddress;
 use crate::udp_relays::{UdpRelay, UdpRelayStatus, UdpRelays};
+use crate::{MTU, PublicKey};
 use cvlan_base::net::udp_relay::Control;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -57,6 +57,7 @@ struct Shared {
     next_id: u64,
     /// A direct path was lost, and the caller has not taken this flag yet.
     has_lost_path: bool,
+    mtu: u16,
 }
 
 impl Shared {
@@ -65,8 +66,8 @@ impl Shared {
         out: &'a mut Vec<OutgoingMessage>,
         now: Instant,
     ) -> StepContext<'a> {
-        let Self { public_address, udp_relays, next_id, has_lost_path } = self;
-        StepContext { public_address, udp_relays, next_id, out, has_lost_path, now }
+        let Self { public_address, udp_relays, next_id, has_lost_path, mtu } = self;
+        StepContext { public_address, udp_relays, next_id, out, has_lost_path, mtu: *mtu, now }
     }
 }
 
@@ -89,7 +90,7 @@ impl PeerPaths {
     pub fn new(private_key: [u8; 32]) -> Self {
         Self {
             own: OwnKey::new(private_key),
-            shared: Shared::default(),
+            shared: Shared { mtu: MTU, ..Shared::default() },
             relay: Err(None),
             peers: BTreeMap::new(),
             senders: BTreeMap::new(),
@@ -98,6 +99,11 @@ impl PeerPaths {
             schedule: Schedule::default(),
             lost_apps: BTreeSet::new(),
         }
+    }
+
+    pub fn set_device(&mut self, listen_port: u16, mtu: u16) {
+        self.shared.public_address.listen_port = listen_port;
+        self.shared.mtu = mtu;
     }
 
     /// Adds a peer or updates its endpoints.
@@ -192,6 +198,7 @@ impl PeerPaths {
     pub fn mark_absent(&mut self, key: &PublicKey, now: Instant) {
         if let Some(path) = self.peers.get_mut(key) {
             path.mark_absent(now);
+            self.schedule.add(key, path);
         }
     }
 
@@ -237,6 +244,10 @@ impl PeerPaths {
         self.peers.get(key)?.direct_received_at()
     }
 
+    pub fn has_lost_path(&self) -> bool {
+        self.shared.has_lost_path
+    }
+
     /// Returns true once after a direct path was lost, which may mean that UDP is now blocked.
     pub fn take_lost_path(&mut self) -> bool {
         std::mem::take(&mut self.shared.has_lost_path)
@@ -248,7 +259,8 @@ impl PeerPaths {
         std::mem::take(&mut self.lost_apps)
     }
 
-    /// Returns true if the direct path to the peer is an MTU black hole.
+    /// Returns true if the path to the peer is an MTU black hole.
+    #[cfg(test)]
     pub fn is_black_hole(&self, key: &PublicKey) -> bool {
         self.peers.get(key).is_some_and(PeerPath::is_black_hole)
     }
@@ -258,12 +270,24 @@ impl PeerPaths {
         self.relay.ok().and_then(|()| self.peers.get(key)?.relayed_since())
     }
 
-    /// Selects the path for a packet to a peer.
+    #[cfg(test)]
     pub fn send_via(&mut self, key: &PublicKey, kind: DatagramKind, now: Instant) -> SendVia {
-        let Some(path) = self.peers.get_mut(key) else { return SendVia::Nowhere };
+        self.select_path(key, kind, 0, now).0
+    }
+
+    /// Returns the path for a datagram of this size, and whether it is an MTU black hole.
+    pub fn select_path(
+        &mut self,
+        key: &PublicKey,
+        kind: DatagramKind,
+        size: usize,
+        now: Instant,
+    ) -> (SendVia, bool) {
+        let Some(path) = self.peers.get_mut(key) else { return (SendVia::Nowhere, false) };
         let via = path.send_via(kind, now);
+        path.record_size(size, now);
         self.schedule.add(key, path);
-        via
+        (via, path.is_black_hole())
     }
 
     /// Records packets from a peer at this address. Returns false if WireGuard must roam to the
@@ -303,9 +327,20 @@ impl PeerPaths {
         is_known
     }
 
-    pub fn count_channel_duplicate(&mut self, key: &PublicKey, channel: RelayChannel) {
-        if let Some(path) = self.peers.get_mut(key) {
-            path.count_channel_duplicate(channel);
+    /// Counts a datagram whose copy over TCP arrived first. Anyone can replay one, so it confirms nothing here.
+    pub fn count_duplicate(&mut self, key: &PublicKey, from: DatagramSource) {
+        match from {
+            DatagramSource::Address(at) => {
+                if let Some(source) = self.sources.get_mut(&at).filter(|it| it.key == *key) {
+                    source.packets = source.packets.wrapping_add(1);
+                }
+            }
+            DatagramSource::Channel(channel) => {
+                if let Some(path) = self.peers.get_mut(key) {
+                    path.count_channel_duplicate(channel);
+                }
+            }
+            DatagramSource::Relay(_) => {}
         }
     }
 
@@ -468,6 +503,11 @@ impl PeerPaths {
         std::mem::take(&mut self.schedule.early)
     }
 
+    #[cfg(test)]
+    pub fn is_early(&self) -> bool {
+        self.schedule.early
+    }
+
     /// Returns the messages that are due, and the next deadline.
     pub fn poll(&mut self, now: Instant) -> (Vec<OutgoingMessage>, Option<Instant>) {
         let mut out = Vec::new();
@@ -486,6 +526,8 @@ impl PeerPaths {
             path.is_active = due.is_some();
             path.is_active
         });
+        let keepalive = self.shared.public_address.step_keepalive(&mut out, now);
+        let next = next.into_iter().chain(keepalive).min();
         (self.schedule.next, self.schedule.early) = (next, false);
         (out, next)
     }

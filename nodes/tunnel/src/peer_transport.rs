@@ -15,7 +15,7 @@ use crate::peer_paths::PeerPaths;
 use crate::plain_peer::{EndpointSearches, PeerMove, PeerSample};
 use crate::plane::Plane;
 use crate::source_address::SourceAddresses;
-use crate::{DropReason, ProbeResult, PublicKey, UdpRelay};
+use crate::{Activity, DropReason, ProbeResult, PublicKey, UdpRelay};
 use bytes::Bytes;
 use ipnet::IpNet;
 use parking_lot::{Mutex, MutexGuard, RwLock};
@@ -32,6 +32,7 @@ const MOVES_MAX: usize = 64;
 /// The state shared by the data plane and the relay port.
 pub(crate) struct PeerTransport {
     pub called: SourceAddresses,
+    pub activity: Arc<Activity>,
     paths: Mutex<PeerPaths>,
     outgoing: mpsc::Sender<(PublicKey, Bytes)>,
     /// The running data plane.
@@ -60,6 +61,7 @@ impl RelayPort {
         let mut paths = self.transport.paths();
         paths.relay_set(connected, clock());
         self.transport.wake_plane(paths);
+        self.transport.activity.record();
     }
 }
 
@@ -89,12 +91,14 @@ impl RelayInbox {
 
     /// The relay does not know this peer.
     pub fn mark_absent(&self, peer: &PublicKey) {
-        self.0.paths().mark_absent(peer, clock());
+        self.0.change_paths(|paths, now| paths.mark_absent(peer, now));
+        self.0.activity.record();
     }
 
     /// A peer that the relay had reported absent has connected.
     pub fn mark_present(&self, peer: &PublicKey) {
         self.0.paths().mark_present(peer);
+        self.0.activity.record();
     }
 }
 
@@ -102,8 +106,8 @@ impl PeerTransport {
     pub fn new(private_key: [u8; 32]) -> (Arc<Self>, RelayPort) {
         let (outgoing, outgoing_rx) = mpsc::channel(QUEUE_MAX);
         let paths = Mutex::new(PeerPaths::new(private_key));
-        let (called, plane) = Default::default();
-        let transport = Arc::new(Self { called, paths, outgoing, plane });
+        let (called, activity, plane) = Default::default();
+        let transport = Arc::new(Self { called, activity, paths, outgoing, plane });
         let inbox = RelayInbox(transport.clone());
         let port = RelayPort { transport: transport.clone(), outgoing: outgoing_rx, inbox };
         (transport, port)
@@ -122,13 +126,9 @@ impl PeerTransport {
         self.plane.read().upgrade()
     }
 
-    /// Returns the path to a peer, and whether it is an MTU black hole.
-    pub fn send_via(&self, key: &PublicKey, kind: DatagramKind) -> (SendVia, bool) {
-        let mut paths = self.paths();
-        let via = paths.send_via(key, kind, clock());
-        let is_black_hole = paths.is_black_hole(key);
-        self.wake_plane(paths);
-        (via, is_black_hole)
+    /// Returns the path for a datagram of this size, and whether it is an MTU black hole.
+    pub fn send_via(&self, key: &PublicKey, kind: DatagramKind, size: usize) -> (SendVia, bool) {
+        self.change_paths(|paths, now| paths.select_path(key, kind, size, now))
     }
 
     /// Sends a datagram to a peer through the relay.

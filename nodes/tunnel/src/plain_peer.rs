@@ -301,8 +301,10 @@ impl EndpointSearches {
         let wait = |search: &EndpointSearch| match search.state {
             SearchState::Searching { .. } if search.is_fast() => Duration::from_millis(250),
             SearchState::Searching { .. } if !search.is_path_managed => Duration::from_secs(2),
-            SearchState::Searching { .. } => Duration::from_secs(5),
-            SearchState::Connected { .. } => Duration::from_secs(5),
+            SearchState::Connected { .. } if !search.is_path_managed => Duration::from_secs(5),
+            SearchState::Searching { .. } | SearchState::Connected { .. } => {
+                Duration::from_secs(30)
+            }
         };
         self.peers.values().map(wait).min().unwrap_or(Duration::from_secs(30))
     }

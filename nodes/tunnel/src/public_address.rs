@@ -4,9 +4,12 @@
 //! Controllers are queried with STUN just before the endpoints are sent to a peer, because NAT
 //! mappings expire after 30 idle seconds. A dual-stack machine queries one over IPv4 and one over
 //! IPv6, because the peer may have only one of the two.
+//!
+//! If the NAT has changed the socket's port, it may choose another once that mapping expires. Idle peers would then not
+//! find this machine without a controller, so one keepalive holds the mapping for all of them.
 
 use crate::datagram::{MessageTarget, OutgoingMessage};
-use cvlan_base::net::stun::{TransactionId, parse_response, request};
+use cvlan_base::net::stun::{TransactionId, indication, parse_response, request};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
@@ -34,6 +37,10 @@ pub(crate) enum LookupStep {
 #[derive(Default)]
 pub(crate) struct PublicAddress {
     servers: Vec<StunServer>,
+    pub listen_port: u16,
+    /// A server that has seen another port.
+    remapped_at: Option<SocketAddr>,
+    next_keepalive: Option<Instant>,
 }
 
 impl PublicAddress {
@@ -45,6 +52,25 @@ impl PublicAddress {
     /// Discards the results, because this machine's addresses may have changed.
     pub fn invalidate(&mut self) {
         self.servers.iter_mut().for_each(|server| *server = StunServer::new(server.at));
+        (self.remapped_at, self.next_keepalive) = (None, None);
+    }
+
+    /// Starts the keepalives, if the mapping needs them.
+    pub fn keep_mapping(&mut self, now: Instant) {
+        self.next_keepalive = self.next_keepalive.or(self.remapped_at.map(|_| now));
+    }
+
+    /// Sends the keepalive if it is due, and returns the next deadline.
+    pub fn step_keepalive(
+        &mut self,
+        out: &mut Vec<OutgoingMessage>,
+        now: Instant,
+    ) -> Option<Instant> {
+        if self.next_keepalive? <= now {
+            out.extend(self.remapped_at.map(|at| (MessageTarget::Address(at), indication())));
+            self.next_keepalive = Some(now + CACHE_TTL);
+        }
+        self.next_keepalive
     }
 
     /// The socket's public endpoints, as the servers see them.
@@ -83,7 +109,12 @@ impl PublicAddress {
 
     /// Returns true if the packet is a response from one of the servers.
     pub fn receive_response(&mut self, packet: &[u8], now: Instant) -> bool {
-        self.servers.iter_mut().any(|server| server.receive_response(packet, now))
+        let is_response = self.servers.iter_mut().any(|it| it.receive_response(packet, now));
+        let is_remapped =
+            |it: &&StunServer| it.mapped.is_some_and(|at| at.port() != self.listen_port);
+        self.remapped_at =
+            self.servers.iter().find(is_remapped).map(|it| it.at).or(self.remapped_at);
+        is_response
     }
 }
 

@@ -2,7 +2,7 @@
 
 use crate::datagram::Destination;
 use crate::peer_transport::PeerTransport;
-use crate::plain_peer::{PeerMove, PeerSample};
+use crate::plain_peer::{EndpointSearches, PeerMove, PeerSample};
 use crate::{PeerStats, PublicKey, Reach};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -26,6 +26,8 @@ pub(crate) struct Reachability(BTreeMap<PublicKey, ReachState>);
 struct ReachState {
     reach: Reach,
     since: Instant,
+    /// The session was established on a path of `peer_path`, so it proves nothing about a candidate endpoint.
+    was_routed: bool,
 }
 
 impl ReachState {
@@ -74,6 +76,7 @@ impl Reachability {
     pub fn step(
         &mut self,
         transport: &PeerTransport,
+        searches: &EndpointSearches,
         samples: &[PeerSample],
         now: Instant,
     ) -> Vec<PeerMove> {
@@ -87,7 +90,11 @@ impl Reachability {
             let is_idle = is_routed
                 && was_reached
                 && paths.is_responsive(&sample.key, RELAYED_REPLY_TIMEOUT, now);
-            let is_silent = sample.unanswered_at.is_some_and(|at| age(at) >= DATA_REPLY_TIMEOUT)
+            let is_unconfirmed = !is_routed
+                && previous.is_some_and(|it| it.was_routed)
+                && searches.is_searching(&sample.key);
+            let is_silent = is_unconfirmed
+                || sample.unanswered_at.is_some_and(|at| age(at) >= DATA_REPLY_TIMEOUT)
                 || !is_routed
                     && sample.initiated_at.is_some_and(|at| age(at) >= HANDSHAKE_REPLY_TIMEOUT);
             let has_session =
@@ -112,7 +119,10 @@ impl Reachability {
             }
             let same = previous.filter(|previous| previous.reach == reach);
             let since = same.map_or(now, |previous| previous.since);
-            self.0.insert(sample.key, ReachState { reach, since });
+            self.0.insert(
+                sample.key,
+                ReachState { reach, since, was_routed: is_routed || is_unconfirmed },
+            );
         }
         reached_now
     }
@@ -138,7 +148,7 @@ mod tests {
                 initiated_at: called_s.map(at),
                 initiations: 0,
             };
-            reachability.step(&transport, &[sample], at(*second));
+            reachability.step(&transport, &EndpointSearches::default(), &[sample], at(*second));
             assert_eq!(reachability.is_reached(&key), *is_reached, "at {second} s");
         }
     }

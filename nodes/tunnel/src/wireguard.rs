@@ -11,11 +11,11 @@ use crate::plane::{
     TunQueues, UserStack,
 };
 use crate::reachability::Reachability;
+use crate::{Activity, Consent, ExitDns, IdentHook, LocalPart, LockDrop, UdpRelayStatus, Workers};
 use crate::{
     Config, Conflict, Device, DropReason, Filter, FilterReport, HostNetwork, KEEPALIVE_S, Offloads,
     Patch, Peer, PeerStats, PrefixTable, PublicKey, Tunnel, TunnelError,
 };
-use crate::{Consent, ExitDns, IdentHook, LocalPart, LockDrop, UdpRelayStatus, Workers};
 use cvlan_system::routing::{
     DeviceRouting, MARK, RouteTarget, Routing, RoutingPlan, release_rules,
 };
@@ -39,8 +39,8 @@ const RECREATE_BACKOFF_MAX: Duration = Duration::from_secs(5);
 /// from the next keepalive.
 const NOTIFIED_PEERS_MAX: usize = 256;
 
-/// Poll interval while a handshake with a previously reachable peer is pending.
-const HANDSHAKE_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Poll interval while packets pass, or a reachable peer owes a reply.
+const BUSY_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of peers with a plain endpoint that are checked with a handshake after a direct
 /// path was lost. Usually there is one, the gateway.
 const CHECKED_PEERS_MAX: usize = 8;
@@ -120,6 +120,7 @@ impl WireGuard {
     /// Creates a tunnel that is down.
     pub fn new(device: Device) -> Self {
         let (transport, port) = PeerTransport::new(device.private_key);
+        transport.paths().set_device(device.listen_port, device.mtu);
         let (stack, running, lost, host_network, offloads, filter) = Default::default();
         let (port, prefixes) = (Some(port), PrefixTable::default());
         Self {
@@ -327,6 +328,10 @@ impl Tunnel for WireGuard {
         if let Some(running) = &mut self.running {
             running.has_slept = true;
         }
+    }
+
+    fn activity(&self) -> Arc<Activity> {
+        self.transport.activity.clone()
     }
 
     async fn stats(&self) -> Vec<PeerStats> {
@@ -577,7 +582,7 @@ impl Running {
                 state.keepalive_ms.store(KEEPALIVE_MS, Relaxed);
             }
             if !is_known || moved.destination.is_some() {
-                move_peer(&state, moved);
+                move_peer(&self.plane.plane, &state, moved);
             }
         }
         self.plane.plane.initiate(new.iter().map(|peer| peer.key));
@@ -646,7 +651,7 @@ impl Running {
         }
         let mut moves = self.searches.step(&samples, now);
         moves.extend(self.transport.hand_over(&mut self.searches, &samples, now));
-        moves.extend(self.reachability.step(&self.transport, &samples, now));
+        moves.extend(self.reachability.step(&self.transport, &self.searches, &samples, now));
         let locals = &self.host_network.networks;
         let has_slept = std::mem::take(&mut self.has_slept);
         let moved = has_slept || self.searches.locals() != locals;
@@ -656,10 +661,10 @@ impl Running {
         moves.extend(self.searches.locals_set(locals, &samples, now));
         for moved in moves {
             if let Some(peer) = plane.peer(&moved.key) {
-                move_peer(&peer, moved);
+                move_peer(&plane, &peer, moved);
             }
         }
-        // `peer_path` keeps a direct path open, and the relay finds the peer if there is none.
+        // The relay finds an idle peer, and `peer_path` keeps a path open if there is no relay.
         let is_idle =
             |sample: &PeerSample| is_routed(sample) && self.reachability.is_reached(&sample.key);
         for (sample, view) in
@@ -668,6 +673,7 @@ impl Running {
             if let Some(peer) = plane.peer(&sample.key) {
                 let keepalive_ms = if view.has_keepalive { 0 } else { KEEPALIVE_MS };
                 peer.keepalive_ms.store(keepalive_ms, Relaxed);
+                plane.resume_ticks();
             }
         }
         let active = samples.iter().filter(|s| s.handshake_at.is_some() || !is_idle(s));
@@ -693,7 +699,9 @@ impl Running {
             let due = samples.iter().filter(is_due).chain(samples.iter().filter(is_other));
             lost.extend(due.map(|sample| sample.key).take(CHECKED_PEERS_MAX));
         }
-        plane.initiate(lost.into_iter());
+        if !lost.is_empty() {
+            plane.initiate(lost.into_iter());
+        }
         if moved {
             // `peer_path` notifies the other peers.
             let connected =
@@ -705,12 +713,14 @@ impl Running {
             active.iter().any(|sample| is_routed(sample) && sample.handshake_at.is_none());
         let awaits_handshake = |sample: &PeerSample| {
             let is_reached = self.reachability.is_reached(&sample.key);
-            !is_routed(sample) && sample.initiated_at.is_some() && is_reached
+            sample.initiated_at.is_some() && is_reached
         };
         let after = self.searches.step_after();
-        Ok(match (awaits_relay, samples.iter().any(awaits_handshake)) {
+        let is_busy = !self.transport.activity.try_rest()
+            || samples.iter().any(|it| it.unanswered_at.is_some() || awaits_handshake(it));
+        Ok(match (awaits_relay, is_busy) {
             (true, _) => after.min(RELAY_POLL_INTERVAL),
-            (false, true) => after.min(HANDSHAKE_POLL_INTERVAL),
+            (false, true) => after.min(BUSY_POLL_INTERVAL),
             (false, false) => after,
         })
     }
@@ -753,10 +763,11 @@ fn plan_addresses<'a>(
     )
 }
 
-fn move_peer(peer: &PeerState, moved: PeerMove) {
+fn move_peer(plane: &Plane, peer: &PeerState, moved: PeerMove) {
     tracing::debug!(transport = ?moved.destination, fast = moved.fast, "path");
     if let Some(destination) = moved.destination {
         peer.destination_set(destination);
     }
     peer.is_searched.store(moved.fast, Relaxed);
+    plane.resume_ticks();
 }

@@ -19,6 +19,7 @@ pub const REQUEST_BYTES: usize = 44;
 const REQUEST_BYTES_MIN: usize = 40;
 
 const BINDING_REQUEST: [u8; 2] = [0x00, 0x01];
+const BINDING_INDICATION: [u8; 2] = [0x00, 0x11];
 const BINDING_SUCCESS: [u8; 2] = [0x01, 0x01];
 const MAGIC_COOKIE: [u8; 4] = [0x21, 0x12, 0xa4, 0x42];
 const HEADER_BYTES: usize = 20;
@@ -32,6 +33,11 @@ pub fn request(transaction: TransactionId) -> Vec<u8> {
     let length = (PADDING_BYTES + 4).to_be_bytes();
     let header = [&BINDING_REQUEST[..], &length, &MAGIC_COOKIE, &transaction].concat();
     [&header[..], &PADDING, &PADDING_BYTES.to_be_bytes(), &[0; PADDING_BYTES as usize]].concat()
+}
+
+/// Encodes a Binding Indication, which refreshes a NAT mapping and gets no response (RFC 8489, section 6.3.2).
+pub fn indication() -> Vec<u8> {
+    [&BINDING_INDICATION[..], &[0; 2], &MAGIC_COOKIE, &TransactionId::default()].concat()
 }
 
 /// Parses a request; `None` if the packet is not one or is too short to get a response.

@@ -37,8 +37,8 @@ const VERSION: &str = cvlan_version::version!();
 ///
 /// It generates and stores the machine's WireGuard key, and applies the configuration that
 /// cvlan-ctrl sends over a local socket. It saves that configuration, so it can start without
-/// cvlan-ctrl. It must be able to create a TUN device (root, or CAP_NET_ADMIN and /dev/net/tun). A
-/// subnet router also needs nft.
+/// cvlan-ctrl, but then reaches only the peers that need no relay. It must be able to create a TUN
+/// device (root, or CAP_NET_ADMIN and /dev/net/tun). A subnet router also needs nft.
 ///
 /// With --userspace it runs unprivileged, for containers, CI jobs and shared hosts. Programs then
 /// reach the CVLAN through a proxy.

@@ -5,10 +5,10 @@
 
 mod udp_relay;
 
-use crate::PublicKey;
 use crate::datagram::{DatagramKind, MessageTarget, OutgoingMessage, RelayChannel, SendVia};
 use crate::peer_path::Received;
 use crate::peer_paths::PeerPaths;
+use crate::{MTU, PublicKey};
 use cvlan_base::net::stun;
 use cvlan_base::net::udp_relay::Channel;
 use std::collections::{BTreeMap, BTreeSet};
@@ -39,6 +39,8 @@ pub enum Router {
     AddressRestricted,
     /// Accepts only replies, like a typical home router.
     PortRestricted,
+    /// Like that, but it chooses a new port once all flows have expired, as a carrier's NAT does.
+    Remapping,
     /// Maps a different port for each destination.
     Symmetric,
     NoUdp,
@@ -74,19 +76,28 @@ impl Machine {
         if self.router == Router::NoUdp {
             return None;
         }
-        self.flows.retain(|_, flow| {
-            now < flow.last + if flow.replied { REPLIED_TIMEOUT } else { UNREPLIED_TIMEOUT }
-        });
+        self.expire_flows(now);
         self.unsolicited.retain(|_, at| now < *at + UNREPLIED_TIMEOUT);
         let other = self.router == Router::Symmetric || self.unsolicited.contains_key(&to);
         self.port += 1;
-        let port = if other { self.port } else { PORT };
+        let port = match self.router {
+            Router::Remapping => self.flows.values().next().map_or(self.port, |flow| flow.port),
+            _ if other => self.port,
+            _ => PORT,
+        };
         let flow = self.flows.entry(to).or_insert(Flow { port, last: now, replied: false });
         flow.last = now;
         Some(SocketAddr::new(self.wan, flow.port))
     }
 
+    fn expire_flows(&mut self, now: Instant) {
+        self.flows.retain(|_, flow| {
+            now < flow.last + if flow.replied { REPLIED_TIMEOUT } else { UNREPLIED_TIMEOUT }
+        });
+    }
+
     fn allows_inbound(&mut self, from: SocketAddr, port: u16, now: Instant) -> bool {
+        self.expire_flows(now);
         let has_sent_to = self.flows.iter().any(|(to, _)| to.ip() == from.ip());
         if let Some(flow) = self.flows.get_mut(&from).filter(|flow| flow.port == port) {
             (flow.last, flow.replied) = (now, true);
@@ -96,7 +107,7 @@ impl Machine {
             Router::None => true,
             Router::FullCone => port == PORT,
             Router::AddressRestricted => has_sent_to && port == PORT,
-            Router::Firewall | Router::PortRestricted | Router::Symmetric => {
+            Router::Firewall | Router::PortRestricted | Router::Remapping | Router::Symmetric => {
                 if self.tracks_unsolicited {
                     self.unsolicited.insert(from, now);
                 }
@@ -132,6 +143,10 @@ pub struct Lab {
     pub drops_direct: bool,
     /// Only pings pass directly; WireGuard packets are dropped.
     pub drops_wireguard: bool,
+    /// No WireGuard packet reaches this machine over UDP.
+    pub deaf: Option<usize>,
+    /// The size of the datagrams that carry data.
+    pub size: usize,
     /// Larger datagrams between the machines are dropped.
     pub path_mtu: usize,
     /// The relay is up.
@@ -185,6 +200,8 @@ impl Lab {
             count: 0,
             drops_direct: false,
             drops_wireguard: false,
+            deaf: None,
+            size: 64,
             path_mtu: usize::MAX,
             relay: true,
             udp_relays: Vec::new(),
@@ -195,6 +212,7 @@ impl Lab {
             sent: Vec::new(),
             messages: Vec::new(),
         };
+        lab.set_mtu(MTU);
         lab.exchange_endpoints();
         lab.relay_set(true);
         lab
@@ -206,6 +224,10 @@ impl Lab {
         for n in [0, 1] {
             self.machines[n].paths.upsert(key(1 - n), vec![locals[1 - n]], self.now);
         }
+    }
+
+    pub fn set_mtu(&mut self, mtu: u16) {
+        self.machines.iter_mut().for_each(|machine| machine.paths.set_device(PORT, mtu));
     }
 
     pub fn relay_set(&mut self, works: bool) {
@@ -230,11 +252,19 @@ impl Lab {
 
     /// Advances time and returns the resulting path of each machine.
     pub fn run(&mut self, time: Duration) -> [SendVia; 2] {
+        self.advance(time);
+        [0, 1].map(|n| self.send_via(n))
+    }
+
+    /// Asks for no path afterwards, which would count as traffic.
+    pub fn advance(&mut self, time: Duration) {
         let until = self.now + time;
         loop {
             let nexts = self.machines.iter().filter_map(|machine| machine.next);
             let event = self.events.first_key_value().map(|((at, _), _)| *at);
             let data = self.interval.map(|_| self.due);
+            let is_early = self.machines.iter().any(|machine| machine.paths.is_early());
+            let nexts = nexts.chain(is_early.then_some(self.now));
             let next = nexts.chain(event).chain(data).min().unwrap_or(until).max(self.now);
             if next >= until {
                 break;
@@ -260,7 +290,6 @@ impl Lab {
             }
         }
         self.now = until;
-        [0, 1].map(|n| self.send_via(n))
     }
 
     /// The path that this machine's next packet would take.
@@ -278,6 +307,23 @@ impl Lab {
         self.sent.iter().filter(|(sent, response)| response.is_none() && old(*sent)).count()
     }
 
+    /// The longest time between two replies.
+    pub fn longest_pause(&self) -> Duration {
+        let mut replies: Vec<Instant> = self.sent.iter().filter_map(|(_, reply)| *reply).collect();
+        replies.push(self.now);
+        replies.sort_unstable();
+        replies.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap()
+    }
+
+    /// Stops the traffic, and returns the number of path messages in an hour after the pair has become idle.
+    pub fn count_idle_messages(&mut self) -> usize {
+        self.interval = None;
+        self.advance(120 * S);
+        self.messages.clear();
+        self.advance(3_600 * S);
+        self.messages.len()
+    }
+
     /// Gives a machine's flows new ports, as a restarted NAT router does.
     pub fn restart_router(&mut self, n: usize) {
         self.machines[n].flows.clear();
@@ -286,11 +332,12 @@ impl Lab {
     fn data_send(&mut self, n: usize, number: usize) {
         let mut packet = vec![4, 0, 0, 0];
         packet.extend_from_slice(&(number as u64).to_be_bytes());
-        packet.resize(64, 0);
+        packet.resize(self.size, 0);
         if let Some(at) = self.machines[n].roamed {
             return self.udp_send(n, at, packet);
         }
-        match self.machines[n].paths.send_via(&key(1 - n), DatagramKind::Data, self.now) {
+        let paths = &mut self.machines[n].paths;
+        match paths.select_path(&key(1 - n), DatagramKind::Data, self.size, self.now).0 {
             SendVia::Direct(at) => self.udp_send(n, at, packet),
             SendVia::Relay => self.relay_send(n, packet),
             SendVia::Both(at) => {
@@ -348,8 +395,8 @@ impl Lab {
                 self.event(relay.one_way, Event::Udp { from, to, packet });
             } else if to != relay_at() {
                 self.event(ONE_WAY, Event::Udp { from, to, packet });
-            } else if self.relay {
-                let response = stun::encode_response(stun::parse_request(&packet).unwrap(), from);
+            } else if let Some(request) = stun::parse_request(&packet).filter(|_| self.relay) {
+                let response = stun::encode_response(request, from);
                 self.event(ONE_WAY * 2, Event::Udp { from: to, to: from, packet: response });
             }
         }
@@ -372,6 +419,9 @@ impl Lab {
                         || machine.wan == to.ip() && machine.allows_inbound(from, to.port(), now)
                 };
                 let Some(n) = self.machines.iter_mut().position(is_destination) else { return };
+                if self.deaf == Some(n) && packet[0] == 4 {
+                    return;
+                }
                 if let Some(channel) = Channel::take_from(&mut packet) {
                     return self.arrive_on_channel(n, RelayChannel { at: from, channel }, &packet);
                 }

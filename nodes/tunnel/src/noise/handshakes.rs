@@ -197,6 +197,17 @@ impl Handshakes {
         peer.expire(&mut self.local, now.ms);
     }
 
+    /// Returns true if [`Self::tick`] would send or end anything at this time, unless a packet passes before.
+    pub fn is_due(&self, id: PeerId, demand: Demand, at_ms: u64) -> bool {
+        let Some(peer) = self.peers.get(&id) else { return false };
+        let (current, activity) = (peer.channel.current(at_ms), peer.channel.activity());
+        let has_handshake = match &peer.attempt {
+            Some(attempt) => attempt.timer.poll(current.is_some(), demand, at_ms) != Retry::Wait,
+            None => activity.needs_handshake(current.as_deref(), demand, at_ms),
+        };
+        has_handshake || current.is_some() && activity.needs_keepalive(demand, at_ms)
+    }
+
     /// Replaces [`Self::tick`] for a peer without an endpoint: it sends nothing. An attempt resumes with the next endpoint.
     pub fn tick_unreachable(&mut self, id: PeerId, now_ms: u64) {
         if let Some(peer) = self.peers.get_mut(&id) {

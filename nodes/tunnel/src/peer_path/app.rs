@@ -95,12 +95,8 @@ impl PeerPath {
                 self.record_ping(from, context);
             }
             DiscoMessage::Pong { tx_id: [0, 0, 0, 0, id @ ..], .. } => {
-                // An app counts no packets, so a path that passes pings is taken to pass WireGuard.
-                let pong = Message::Pong {
-                    id: u64::from_be_bytes(id),
-                    packets: 1,
-                    supports_mtu_probe: false,
-                };
+                let pong =
+                    Message::Pong { id: u64::from_be_bytes(id), packets: 0, probe_mtu_max: None };
                 self.receive_message(pong, from, 0, context);
             }
             DiscoMessage::Pong { .. } | DiscoMessage::CallMeMaybe(_) => {}
@@ -122,6 +118,6 @@ pub(super) fn seal_for_app(keys: &DiscoKeys, message: Message) -> Option<Vec<u8>
         Message::Invite(own) | Message::InviteReply(own) => {
             DiscoMessage::CallMeMaybe(own.public_addresses)
         }
-        Message::MtuProbe(_) | Message::Pong { .. } | Message::RelayInvite => return None,
+        Message::MtuProbe(..) | Message::Pong { .. } | Message::RelayInvite => return None,
     })
 }

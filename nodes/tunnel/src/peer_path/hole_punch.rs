@@ -15,6 +15,8 @@ use crate::public_address::LookupStep;
 
 /// Ping times, as offsets from the start of a round.
 pub(super) const ROUND_MS: [u64; 8] = [0, 100, 300, 600, 1_000, 1_500, 2_000, 2_500];
+/// From this entry of [`ROUND_MS`], the endpoint of the former direct path is a candidate too.
+const FORMER_ENDPOINT_STEP: usize = 4;
 /// Intervals between the starts of consecutive rounds. The last one repeats.
 const PAUSES_S: [u64; 4] = [35, 120, 600, 1_800];
 /// An invitation that comes so soon after this machine's own has crossed it.
@@ -90,7 +92,7 @@ impl PeerPath {
                 }
             }
             // These arrive over UDP.
-            Message::Ping(_) | Message::MtuProbe(_) | Message::Pong { .. } => {}
+            Message::Ping(_) | Message::MtuProbe(..) | Message::Pong { .. } => {}
         }
     }
 
@@ -131,11 +133,14 @@ impl PeerPath {
     pub(super) fn ping_candidates(&mut self, context: &mut StepContext) {
         let due = self.round.as_mut().filter(|round| round.due() <= context.now);
         let Some(round) = due else { return };
+        // Without a reply to the invitation, the relay may have failed unnoticed.
+        let is_unanswered = round.step >= FORMER_ENDPOINT_STEP && self.public_endpoints.is_empty();
+        let former = self.former_endpoint.filter(|_| is_unanswered);
         round.step += 1;
         if round.step >= ROUND_MS.len() {
             self.round = None;
         }
-        for at in [&self.endpoints[..], &self.public_endpoints].concat() {
+        for at in [&self.endpoints[..], &self.public_endpoints, former.as_slice()].concat() {
             self.ping(at, context);
         }
     }

@@ -7,7 +7,7 @@
 //!    │ 45 s without     │   3 pings lost          │  └─── pong ───┴► suspect: sent on both paths
 //!    └─ data            └─────────────────────────┴────────────────┘
 //! ```
-//! An idle peer causes no relay traffic, and its direct path needs only an occasional ping.
+//! An idle peer causes no traffic: see `idle.rs`.
 //!
 //! A path is also suspect until WireGuard packets are known to arrive on it, and after a silence
 //! long enough for NAT mappings to expire. Packets then take both paths. WireGuard drops
@@ -20,18 +20,21 @@
 mod app;
 mod binding;
 mod hole_punch;
+mod idle;
 mod relay_path;
 mod selected_channel;
 mod udp_relay;
 
-use crate::PublicKey;
 use crate::datagram::{DatagramKind, MessageTarget, OutgoingMessage, SendVia};
-use crate::direct_path::{DirectPath, PONG_TIMEOUT_MIN, PROBE_DELAY, PathAction, within};
+use crate::direct_path::{
+    DirectPath, PONG_TIMEOUT_MIN, PROBE_DELAY, PathAction, PathPong, VERIFY_TIMEOUT, within,
+};
 use crate::disco::DiscoKeys;
 use crate::message::{Message, OwnKey, PeerKeys};
 use crate::path_mtu::PathMtu;
 use crate::public_address::PublicAddress;
 use crate::udp_relays::UdpRelays;
+use crate::{MTU, MTU_MAX, PublicKey};
 use hole_punch::{INVITE_DELAY, PendingMessage, Round};
 pub(crate) use relay_path::Received;
 use relay_path::RelayPath;
@@ -44,6 +47,9 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(45);
 const ROAM_DELAY: Duration = Duration::from_millis(250);
 /// A network that passes pings but drops WireGuard is retried after this time.
 const BLOCKED_RETRY_INTERVAL: Duration = Duration::from_secs(600);
+/// A path that has worked gets this long to pass WireGuard again. A peer that has lost the session counts no packets
+/// until the next handshake, after 15 seconds.
+const REVERIFY_TIMEOUT: Duration = Duration::from_secs(20);
 /// Maximum number of outstanding pings per peer.
 const PINGS_MAX: usize = 128;
 /// Minimum interval between pings to one address.
@@ -68,8 +74,7 @@ enum Presence {
 /// An alternative endpoint that has answered a ping.
 #[derive(Clone, Copy, Debug)]
 struct AlternatePath {
-    endpoint: SocketAddr,
-    round_trip: Duration,
+    pong: PathPong,
     last_received: Instant,
 }
 
@@ -90,6 +95,8 @@ pub(crate) struct StepContext<'a> {
     pub out: &'a mut Vec<OutgoingMessage>,
     /// Set if a direct path was lost.
     pub has_lost_path: &'a mut bool,
+    /// The MTU of this machine's device.
+    pub mtu: u16,
     pub now: Instant,
 }
 
@@ -112,6 +119,9 @@ pub(crate) struct PeerPath {
     presence: Presence,
     /// The peer has used the relay or answered a ping, so its version supports path discovery.
     supports_discovery: bool,
+    was_at_relay: bool,
+    /// From the peer's last pong.
+    probe_mtu_max: Option<u16>,
     /// When data was last exchanged.
     last_data: Option<Instant>,
     /// Since when the relay has accepted packets for the peer without an error.
@@ -119,11 +129,15 @@ pub(crate) struct PeerPath {
     /// Since when packets that expect a reply have gone unanswered.
     unanswered_since: Option<Instant>,
     direct: Option<DirectPath>,
+    /// The endpoint of the latest direct path, and when to ping it if that path is lost.
+    former_endpoint: Option<SocketAddr>,
+    next_former_ping: Option<Instant>,
     /// The MTU state of the direct path.
     mtu: PathMtu,
     alternate: Option<AlternatePath>,
     /// Set while data is relayed, unless the peer is an app.
     relay_path: Option<Box<RelayPath>>,
+    has_used_udp_relay: bool,
     blocked_since: Option<Instant>,
     round: Option<Round>,
     /// When the next round begins, and how many there have been.
@@ -157,13 +171,18 @@ impl PeerPath {
             probed: None,
             presence: Presence::Unknown,
             supports_discovery: false,
+            was_at_relay: false,
+            probe_mtu_max: None,
             last_data: None,
             relayed_since: None,
             unanswered_since: None,
             direct: None,
+            former_endpoint: None,
+            next_former_ping: None,
             mtu: PathMtu::default(),
             alternate: None,
             relay_path: None,
+            has_used_udp_relay: false,
             blocked_since: None,
             round: None,
             next_round: None,
@@ -208,6 +227,18 @@ impl PeerPath {
     pub fn is_black_hole(&self) -> bool {
         let relayed = self.relay_path.as_ref().filter(|_| self.direct.is_none());
         self.mtu.is_black_hole || self.is_app() || relayed.is_some_and(|path| path.is_black_hole())
+    }
+
+    /// Records the size of a sent datagram.
+    pub fn record_size(&mut self, size: usize, now: Instant) {
+        match &mut self.relay_path {
+            Some(path) if self.direct.is_none() => path.record_size(size, now),
+            _ => self.mtu.record_sent(size, now),
+        }
+    }
+
+    fn probe_mtu(&self, context: &StepContext) -> u16 {
+        context.mtu.min(self.probe_mtu_max.unwrap_or(MTU))
     }
 
     /// Since when the relay has accepted packets for the peer.
@@ -255,9 +286,11 @@ impl PeerPath {
 
     /// Records that the relay has connected or disconnected.
     pub fn set_relay_connected(&mut self, connected: bool, now: Instant) {
-        self.has_relay = connected;
+        let was_connected = std::mem::replace(&mut self.has_relay, connected);
         if connected {
             (self.presence, self.relayed_since) = Default::default();
+        } else if was_connected {
+            self.resume_searches(now);
         }
         if self.is_used(now) && !self.has_working_direct() {
             self.schedule_rounds(now, Duration::ZERO);
@@ -289,18 +322,21 @@ impl PeerPath {
         self.relayed_since = None;
         if !matches!(self.presence, Presence::Absent(_)) {
             self.presence = Presence::Absent(now);
+            self.resume_searches(now);
         }
     }
 
     /// Records that the peer is connected to the relay.
     pub fn mark_present(&mut self) {
         (self.presence, self.supports_discovery) = (Presence::Present, true);
+        self.was_at_relay = true;
     }
 
     /// Selects the path for a packet.
     pub fn send_via(&mut self, kind: DatagramKind, now: Instant) -> SendVia {
         if kind != DatagramKind::Keepalive {
             self.unanswered_since.get_or_insert(now);
+            self.wake(Duration::ZERO, now);
         }
         if kind == DatagramKind::Data {
             if !self.is_used(now) {
@@ -340,12 +376,12 @@ impl PeerPath {
             // The peer may have roamed: its new address has answered, and the current path has been
             // silent since.
             let moved = |alternate: &AlternatePath| {
-                alternate.endpoint == from
+                alternate.pong.from == from
                     && alternate.last_received > direct.last_received
                     && !within(now, direct.last_received, ROAM_DELAY)
             };
             let Some(alternate) = self.alternate.filter(moved) else { return };
-            self.set_direct(from, alternate.round_trip, now);
+            self.set_direct(alternate.pong, now);
         }
         if let Some(direct) = &mut self.direct {
             direct.record_packet(now);
@@ -357,6 +393,7 @@ impl PeerPath {
     pub fn record_relayed_packet(&mut self, kind: DatagramKind, now: Instant) {
         self.mark_present();
         self.unanswered_since = None;
+        self.wake(INVITE_DELAY, now);
         if kind != DatagramKind::Data {
             return;
         }
@@ -390,24 +427,28 @@ impl PeerPath {
     ) {
         let now = context.now;
         match message {
-            Message::Ping(id) | Message::MtuProbe(id) => {
-                let pong = Message::Pong { id, packets, supports_mtu_probe: true };
+            Message::Ping(id) | Message::MtuProbe(id, _) => {
+                let pong = Message::Pong { id, packets, probe_mtu_max: Some(MTU_MAX) };
                 self.send_message(pong, MessageTarget::Address(from), context);
                 self.record_ping(from, context);
             }
-            Message::Pong { id, packets, supports_mtu_probe: supports_mtu_probes } => {
+            Message::Pong { id, packets, probe_mtu_max } => {
                 let ping_index =
                     self.pings.iter().position(|ping| ping.id == id && ping.to == from);
                 let Some(ping) = ping_index.map(|at| self.pings.swap_remove(at)) else { return };
                 self.last_pong = Some((from, now));
+                self.probe_mtu_max = probe_mtu_max;
                 if !ping.is_mtu_probe {
                     let round_trip = now.saturating_duration_since(ping.sent);
-                    self.record_pong(from, round_trip, packets, now);
+                    let packets = (!self.is_app()).then_some(packets);
+                    self.record_pong(PathPong { from, round_trip, packets }, now);
                 }
                 if self.direct_address() == Some(from) {
                     match ping.is_mtu_probe {
                         true => self.mtu.record_reply(now),
-                        false if supports_mtu_probes && self.is_used(now) => self.mtu.start(now),
+                        false if probe_mtu_max.is_some() && self.is_used(now) => {
+                            self.mtu.start(now)
+                        }
                         false => {}
                     }
                 }
@@ -441,15 +482,19 @@ impl PeerPath {
         }
     }
 
-    /// Records a pong from `at`.
-    fn record_pong(&mut self, at: SocketAddr, round_trip: Duration, packets: u32, now: Instant) {
+    fn record_pong(&mut self, pong: PathPong, now: Instant) {
+        let at = pong.from;
+        let has_relay = self.search_interval(now).is_none();
         self.supports_discovery = true;
         if self.blocked_since.is_some_and(|since| within(now, since, BLOCKED_RETRY_INTERVAL)) {
             return;
         }
         match &mut self.direct {
             Some(direct) if direct.endpoint == at => {
-                if !direct.record_pong(round_trip, packets, now) {
+                direct.record_pong(pong, now);
+                let timeout = if direct.was_verified { REVERIFY_TIMEOUT } else { VERIFY_TIMEOUT };
+                // Without a relay, a path that has worked is better than none.
+                if direct.drops_packets(timeout) && (has_relay || !direct.was_verified) {
                     tracing::info!(%at, "this path passes pings but drops WireGuard packets");
                     (self.direct, self.round, self.blocked_since) = (None, None, Some(now));
                     self.mtu = PathMtu::default();
@@ -458,21 +503,24 @@ impl PeerPath {
                 }
             }
             Some(direct) if !direct.suspect => {
-                self.alternate =
-                    Some(AlternatePath { endpoint: at, round_trip, last_received: now });
-                if !direct.record_other_pong(at, round_trip) {
+                self.alternate = Some(AlternatePath { pong, last_received: now });
+                if !direct.record_other_pong(at, pong.round_trip) {
                     return;
                 }
-                self.set_direct(at, round_trip, now);
+                self.set_direct(pong, now);
             }
-            Some(_) | None => self.set_direct(at, round_trip, now),
+            Some(_) | None => self.set_direct(pong, now),
         }
         self.end_rounds();
     }
 
-    fn set_direct(&mut self, at: SocketAddr, round_trip: Duration, now: Instant) {
-        tracing::debug!(%at, ?round_trip, "direct path established");
-        self.direct = Some(DirectPath::new(at, round_trip, now));
+    fn set_direct(&mut self, pong: PathPong, now: Instant) {
+        tracing::debug!(at = %pong.from, round_trip = ?pong.round_trip, "direct path established");
+        self.direct = Some(DirectPath::new(pong, now));
+        if !self.is_app() {
+            self.former_endpoint = Some(pong.from);
+            self.next_former_ping = self.search_interval(now).map(|interval| now + interval);
+        }
         self.mtu = PathMtu::default();
         if self.is_app() {
             // Its own pings may have come before the NATs were open, and it would wait 5 s to repeat them.
@@ -483,7 +531,9 @@ impl PeerPath {
 
     /// Runs the actions that are due, and returns the next deadline.
     pub fn step(&mut self, context: &mut StepContext) -> Option<Instant> {
+        self.fall_dormant(context);
         self.check_direct(context);
+        self.ping_former_endpoint(context);
         self.check_mtu(context);
         self.begin_due_round(context.now);
         self.send_pending(context);
@@ -494,11 +544,19 @@ impl PeerPath {
 
     /// The next deadline, if any.
     pub fn due(&self) -> Option<Instant> {
-        let direct = self.direct.as_ref().map(DirectPath::due);
+        let direct = self.direct.as_ref().and_then(DirectPath::due);
         let round = self.round.map(|round| round.due());
         let pending = self.pending.as_ref().map(|(_, at)| *at);
         let relayed = self.relay_path.as_ref().map(|path| path.due());
-        let deadlines = [direct, self.mtu.due(), round, pending, self.next_round, relayed];
+        let deadlines = [
+            direct,
+            self.mtu.due(),
+            round,
+            pending,
+            self.next_round,
+            relayed,
+            self.next_former_ping,
+        ];
         deadlines.into_iter().flatten().min()
     }
 
@@ -507,10 +565,9 @@ impl PeerPath {
     fn check_mtu(&mut self, context: &mut StepContext) {
         let now = context.now;
         let (path, is_used) = (self.direct.as_ref(), self.is_used(now));
-        let last_received =
-            path.filter(|direct| is_used && !direct.suspect).map(|direct| direct.last_received);
+        let last_pong = path.filter(|it| is_used && !it.suspect).map(|direct| direct.last_pong);
         let round_trip = path.map(|direct| direct.round_trip).unwrap_or_default();
-        if self.mtu.step(last_received, round_trip, now)
+        if self.mtu.step(last_pong, round_trip, now)
             && let Some(at) = self.direct_address()
         {
             self.ping(at, context);
@@ -530,24 +587,17 @@ impl PeerPath {
                 self.direct = None;
                 return;
             }
-            PathAction::Ping => {
-                self.mtu.mark_suspect(now);
-                direct.endpoint
-            }
+            PathAction::Ping => direct.endpoint,
             action => {
                 // Another address may have answered since.
                 let alternate = self
                     .alternate
                     .take()
                     .filter(|alternate| alternate.last_received > direct.last_received);
-                let at = alternate.map_or(direct.endpoint, |alternate| alternate.endpoint);
+                let at = alternate.map_or(direct.endpoint, |alternate| alternate.pong.from);
                 if let Some(alternate) = alternate {
                     self.mtu = PathMtu::default();
-                    *direct = DirectPath::new(
-                        alternate.endpoint,
-                        alternate.round_trip,
-                        alternate.last_received,
-                    );
+                    *direct = DirectPath::new(alternate.pong, alternate.last_received);
                     direct.mark_suspect(now);
                     // Accounts for the ping below.
                     direct.step(now);
@@ -563,7 +613,7 @@ impl PeerPath {
             }
         };
         if self.direct.is_some() {
-            self.ping(at, context);
+            self.ping_with(at, false, context);
         }
     }
 
@@ -582,7 +632,10 @@ impl PeerPath {
         }
         let id = next_id(context);
         self.pings.push(Ping { id, to: at, sent: context.now, is_mtu_probe });
-        let message = if is_mtu_probe { Message::MtuProbe(id) } else { Message::Ping(id) };
+        let message = match is_mtu_probe {
+            true => Message::MtuProbe(id, self.probe_mtu(context)),
+            false => Message::Ping(id),
+        };
         self.send_message(message, MessageTarget::Address(at), context);
     }
 

@@ -14,10 +14,11 @@
 use super::binding::{Binding, SentPing};
 use super::selected_channel::Selected;
 use super::{BLOCKED_RETRY_INTERVAL, IDLE_TIMEOUT, StepContext, next_id};
-use crate::PublicKey;
 use crate::datagram::{DatagramKind, MessageTarget, RelayChannel};
 use crate::direct_path::{PROBE_DELAY, PathAction, within};
-use crate::message::{Message, PeerKeys, sender_of};
+use crate::message::{Message, PeerKeys, WIREGUARD_OVERHEAD, sender_of};
+use crate::{MTU_MAX, PublicKey};
+use cvlan_base::net::relay::PACKET_MAX;
 use cvlan_base::net::udp_relay::{BINDING_LIFETIME_S, Control, ControlBody};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -38,8 +39,16 @@ const CHALLENGES_MAX: u32 = 2;
 pub(super) struct PeerFacts<'a> {
     pub key: &'a PublicKey,
     pub keys: &'a PeerKeys,
-    pub has_tcp_relay: bool,
+    /// Set while no TCP relay reaches the peer.
+    pub search_interval: Option<Duration>,
     pub has_direct_path: bool,
+    pub probe_mtu: u16,
+}
+
+impl PeerFacts<'_> {
+    fn has_tcp_relay(&self) -> bool {
+        self.search_interval.is_none()
+    }
 }
 
 pub(super) struct RelayPath {
@@ -55,12 +64,14 @@ pub(super) struct RelayPath {
     /// When data was last relayed in either direction. An invitation is not data, or two idle machines would keep inviting each other.
     last_data: Option<Instant>,
     /// A channel has been selected before, so the peer can use UDP relays.
-    has_worked: bool,
+    pub has_worked: bool,
+    /// The pair stays at the TCP relay for a while, whose frames cannot hold a packet of the device's MTU.
+    exceeds_tcp_frame: bool,
     next_refresh: Instant,
 }
 
 impl RelayPath {
-    pub fn new(now: Instant) -> Self {
+    pub fn new(has_worked: bool, now: Instant) -> Self {
         Self {
             bindings: Vec::new(),
             selected: None,
@@ -69,7 +80,8 @@ impl RelayPath {
             invited_at: None,
             blocked: Vec::new(),
             last_data: None,
-            has_worked: false,
+            has_worked,
+            exceeds_tcp_frame: false,
             next_refresh: now + REFRESH_INTERVAL,
         }
     }
@@ -80,7 +92,14 @@ impl RelayPath {
     }
 
     pub fn is_black_hole(&self) -> bool {
-        self.selected.as_ref().is_some_and(|selected| selected.mtu.is_black_hole)
+        self.selected.as_ref().map_or(self.exceeds_tcp_frame, |it| it.mtu.is_black_hole)
+    }
+
+    pub fn record_size(&mut self, size: usize, now: Instant) {
+        if let Some(Selected { mtu, minimum_mtu, .. }) = &mut self.selected {
+            mtu.record_sent(size, now);
+            minimum_mtu.record_sent(size, now);
+        }
     }
 
     /// Records data that has no direct path.
@@ -129,7 +148,6 @@ impl RelayPath {
         true
     }
 
-    /// Counts a datagram whose copy over TCP arrived first. Anyone can replay one, so it confirms nothing here.
     pub fn count_duplicate(&mut self, channel: RelayChannel) {
         if let Some(binding) = self.binding_at(channel) {
             binding.packets = binding.packets.wrapping_add(1);
@@ -238,7 +256,8 @@ impl RelayPath {
         match message {
             Message::Ping(id) => {
                 binding.received_at = Some(now);
-                let pong = Message::Pong { id, packets: binding.packets, supports_mtu_probe: true };
+                let pong =
+                    Message::Pong { id, packets: binding.packets, probe_mtu_max: Some(MTU_MAX) };
                 context.out.extend(peer.keys.seal(&pong).map(|sealed| channel.address(sealed)));
                 // The peer may not have known the channel when this side's first ping arrived.
                 if !has_selected && binding.round_trip.is_none() {
@@ -282,17 +301,25 @@ impl RelayPath {
         let now = context.now;
         let is_used = self.is_used(now);
         let is_invited = self.invited_at.is_some_and(|at| within(now, at, IDLE_TIMEOUT));
-        let is_only_path =
-            self.has_worked && !peer.has_tcp_relay && context.udp_relays.usable().next().is_some();
+        let is_only_path = self.has_worked
+            && !peer.has_tcp_relay()
+            && context.udp_relays.usable().next().is_some();
         let needs_search = is_used || is_invited || is_only_path;
-        // Only the TCP relay can tell an idle peer to bind again, and the controllers may fail without notice.
-        let is_standalone = self.selected.as_ref().is_some_and(|it| it.is_standalone);
-        if !(is_used || is_invited) && (peer.has_direct_path || !(is_only_path || is_standalone)) {
+        // The peer pings an idle channel if it has no TCP relay, or runs version 0.6.
+        let is_heard =
+            |it: &Binding| it.received_at.is_some_and(|at| within(now, at, IDLE_TIMEOUT));
+        let is_needed = is_only_path || self.bindings.iter().any(is_heard);
+        if !(is_used || is_invited) && (peer.has_direct_path || !is_needed) {
             return false;
         }
+        if let Some(selected) = &mut self.selected {
+            selected.liveness.is_dormant = !is_used && peer.has_tcp_relay();
+        }
+        self.exceeds_tcp_frame |=
+            self.searches > 0 && usize::from(context.mtu) + WIREGUARD_OVERHEAD > PACKET_MAX;
 
         self.blocked
-            .retain(|(_, at)| peer.has_tcp_relay && within(now, *at, BLOCKED_RETRY_INTERVAL));
+            .retain(|(_, at)| peer.has_tcp_relay() && within(now, *at, BLOCKED_RETRY_INTERVAL));
         self.bindings.retain(|binding| {
             let relay = context.udp_relays.find(binding.relay);
             let has_contact = |it: &[_]| binding.contact.is_none_or(|(at, _)| it.contains(&at));
@@ -317,7 +344,7 @@ impl RelayPath {
     }
 
     pub fn due(&self) -> Instant {
-        let selected = self.selected.as_ref().map(Selected::due);
+        let selected = self.selected.as_ref().and_then(Selected::due);
         let attempt = self.next_attempt.map(|(at, _)| at);
         [selected, attempt].into_iter().flatten().fold(self.next_refresh, Instant::min)
     }
@@ -330,11 +357,7 @@ impl RelayPath {
         let Some(binding) = self.bindings.iter_mut().find(|it| it.relay == id) else { return };
         match selected.liveness.step(now) {
             PathAction::Nothing => {}
-            PathAction::Ping => {
-                selected.mtu.mark_suspect(now);
-                selected.minimum_mtu.mark_suspect(now);
-                ping(binding, None, peer, context);
-            }
+            PathAction::Ping => ping(binding, None, peer, context),
             // The relay may have restarted, or a NAT may have changed the port.
             PathAction::Retry => {
                 request(binding, peer, context);
@@ -346,12 +369,12 @@ impl RelayPath {
             }
         }
 
-        for mtu in selected.take_due_pings(is_used, now) {
+        for mtu in selected.take_due_pings(peer.probe_mtu, is_used, now) {
             ping(binding, mtu, peer, context);
         }
 
         // Without a TCP relay, a bad path is better than none.
-        if selected.is_useless() && peer.has_tcp_relay {
+        if selected.is_useless() && peer.has_tcp_relay() {
             tracing::info!(at = %selected.channel.at, "this path passes pings but drops WireGuard packets");
             self.blocked.push((id, now));
             self.deselect(id, now);
@@ -400,7 +423,8 @@ impl RelayPath {
         }
 
         let is_invited = self.invited_at.is_some_and(|at| within(now, at, 2 * SEARCH_DELAY));
-        if attempt == 0 && is_incomplete && peer.has_tcp_relay && self.is_used(now) && !is_invited {
+        if attempt == 0 && is_incomplete && peer.has_tcp_relay() && self.is_used(now) && !is_invited
+        {
             let invitation = peer.keys.seal(&Message::RelayInvite);
             context.out.extend(invitation.map(|it| (MessageTarget::Relay(*peer.key), it)));
         }
@@ -411,11 +435,11 @@ impl RelayPath {
     }
 
     fn next_pause(&mut self, peer: &PeerFacts) -> Duration {
-        // Without invitations, the bindings of both sides must overlap.
-        let is_cut_off = !peer.has_tcp_relay && self.selected.is_none();
-        let pause = SEARCH_PAUSES_S.get(if is_cut_off { 0 } else { self.searches });
+        let pause = SEARCH_PAUSES_S.get(self.searches).or(SEARCH_PAUSES_S.last());
+        let pause = Duration::from_secs(pause.copied().unwrap_or_default());
         self.searches += 1;
-        Duration::from_secs(pause.or(SEARCH_PAUSES_S.last()).copied().unwrap_or_default())
+        // Without invitations, the bindings of both sides must overlap.
+        peer.search_interval.filter(|_| self.selected.is_none()).unwrap_or(pause)
     }
 }
 
@@ -438,9 +462,6 @@ fn ping(binding: &mut Binding, mtu: Option<u16>, peer: &PeerFacts, context: &mut
     let Some(channel) = binding.relay_channel() else { return };
     let id = next_id(context);
     binding.record_ping(SentPing { id, sent: context.now, mtu });
-    let sealed = match mtu {
-        Some(mtu) => peer.keys.seal_mtu_probe(id, mtu),
-        None => peer.keys.seal(&Message::Ping(id)),
-    };
+    let sealed = peer.keys.seal(&mtu.map_or(Message::Ping(id), |mtu| Message::MtuProbe(id, mtu)));
     context.out.extend(sealed.map(|sealed| channel.address(sealed)));
 }

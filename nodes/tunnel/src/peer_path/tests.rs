@@ -4,7 +4,8 @@ use super::hole_punch::ROUND_MS;
 use super::*;
 use crate::lab::{Lab, MS, ONE_WAY, Router, S, key};
 use Router::{
-    AddressRestricted, Firewall, FullCone, NoUdp, None as Public, PortRestricted, Symmetric,
+    AddressRestricted, Firewall, FullCone, NoUdp, None as Public, PortRestricted, Remapping,
+    Symmetric,
 };
 
 /// The exchange after the first packet: public address lookup, invitation, public address lookup,
@@ -13,6 +14,10 @@ const RENDEZVOUS_TIME: Duration = Duration::from_millis(240);
 
 fn at(text: &str) -> SocketAddr {
     text.parse().unwrap()
+}
+
+fn pong(round_trip: Duration) -> PathPong {
+    PathPong { from: at("192.0.2.20:51820"), round_trip, packets: Some(0) }
 }
 
 #[test]
@@ -169,9 +174,9 @@ fn a_second_working_path_falls_silent() {
 #[test]
 fn a_path_is_not_left_because_of_a_short_load() {
     let start = Instant::now();
-    let mut path = DirectPath::new(at("192.0.2.20:51820"), MS, start);
+    let mut path = DirectPath::new(pong(MS), start);
     for (after, is_left) in [(S, false), (61 * S, false), (122 * S, true)] {
-        path.record_pong(40 * MS, 1, start + after);
+        path.record_pong(pong(40 * MS), start + after);
         let switches = [0; 3].map(|_| path.record_other_pong(at("10.0.9.3:51820"), 2 * MS));
         assert_eq!(switches, [false, false, is_left], "{after:?}");
     }
@@ -179,7 +184,7 @@ fn a_path_is_not_left_because_of_a_short_load() {
 
 #[test]
 fn a_faster_path_takes_over_although_a_third_one_answers_in_between() {
-    let mut path = DirectPath::new(at("192.0.2.20:51820"), 60 * MS, Instant::now());
+    let mut path = DirectPath::new(pong(60 * MS), Instant::now());
     for is_left in [false, false, true] {
         assert!(!path.record_other_pong(at("[2001:db8::1]:51820"), 55 * MS));
         assert_eq!(path.record_other_pong(at("10.0.9.3:51820"), MS), is_left);
@@ -199,12 +204,31 @@ fn mtu_black_hole_is_detected_and_cleared() {
     lab.path_mtu = usize::MAX;
     lab.run(65 * S);
     assert_eq!(is_black_hole(&lab), [false; 2]);
-    // An idle path is not probed.
-    lab.interval = None;
-    lab.run(IDLE_TIMEOUT + 65 * S);
-    let before = lab.messages.len();
-    lab.run(600 * S);
-    assert!(lab.messages.len() <= before + 4 * 34, "{}", lab.messages.len() - before);
+}
+
+#[test]
+fn black_hole_at_the_size_of_the_packets_is_detected_within_two_seconds() {
+    for mtu in [MTU, 1_500, MTU_MAX] {
+        let mut lab = Lab::new([PortRestricted; 2]);
+        lab.set_mtu(mtu);
+        lab.size = usize::from(mtu) + 32;
+        lab.run(10 * S);
+        assert!(!lab.machines[0].paths.is_black_hole(&key(1)));
+        lab.path_mtu = lab.size - 1;
+        lab.run(2 * S);
+        assert!(lab.machines[0].paths.is_black_hole(&key(1)), "{mtu}");
+    }
+}
+
+#[test]
+fn filter_in_one_direction_pauses_traffic_for_less_than_three_seconds() {
+    for (deaf, offset_ms) in [(0, 0), (0, 500), (1, 0), (1, 250), (1, 750)] {
+        let mut lab = Lab::new([PortRestricted; 2]);
+        lab.run(10 * S + offset_ms * MS);
+        lab.deaf = Some(deaf);
+        assert_eq!(lab.run(30 * S)[1 - deaf], SendVia::Relay);
+        assert!(lab.longest_pause() < 3 * S, "{deaf}: {:?}", lab.longest_pause());
+    }
 }
 
 #[test]
@@ -219,35 +243,43 @@ fn no_packet_is_lost_if_network_passes_pings_but_drops_wireguard() {
 }
 
 #[test]
-fn idle_peer_causes_no_relay_traffic_and_loses_no_packet() {
-    for pair in [[PortRestricted; 2], [Symmetric; 2], [Public; 2]] {
+fn idle_pair_sends_nothing_and_loses_no_packet() {
+    for pair in [[PortRestricted; 2], [Symmetric; 2], [Public; 2], [Symmetric, Public]] {
         let mut lab = Lab::new(pair);
+        lab.machines.iter_mut().for_each(|machine| machine.tracks_unsolicited = true);
         lab.run(5 * S);
-        lab.interval = None;
-        lab.run(IDLE_TIMEOUT + S);
-        let (direct, before) = (lab.is_direct(), lab.messages.len());
-        lab.run(3_600 * S);
-        let messages = &lab.messages[before..];
-        assert!(messages.iter().all(|message| message.to.is_some()), "{pair:?}");
-        // Pings keep a direct path open; both machines may send one, each 18 s.
-        let most = if direct { 4 * 200 } else { 0 };
-        assert!(messages.len() <= most, "{pair:?}: {}", messages.len());
+        assert_eq!(lab.count_idle_messages(), 0, "{pair:?}");
         lab.interval = Some(100 * MS);
-        lab.run(5 * S);
+        lab.run(2 * S);
         assert_eq!((lab.is_direct(), lab.lost()), (pair != [Symmetric; 2], 0), "{pair:?}");
     }
 }
 
 #[test]
-fn without_a_relay_paths_are_kept_open() {
-    let mut lab = Lab::new([PortRestricted; 2]);
-    lab.run(S);
-    lab.interval = None;
-    lab.run(3_600 * S);
-    // The direct path is now the only one to the peer.
-    lab.relay_set(false);
-    lab.run(3_600 * S);
+fn idle_pair_reopens_its_path_when_both_have_lost_the_controllers() {
+    for pair in [[PortRestricted; 2], [Remapping; 2], [Public, Symmetric], [Firewall, Remapping]] {
+        let mut lab = Lab::new(pair);
+        lab.run(5 * S);
+        assert_eq!(lab.count_idle_messages(), 0);
+        lab.relay = false;
+        for n in [0, 1] {
+            lab.machines[n].paths.relay_set(false, lab.now);
+            lab.advance(75 * S);
+        }
+        lab.advance(3_600 * S);
+        lab.interval = Some(100 * MS);
+        lab.run(3 * S);
+        assert!(lab.is_direct() && lab.lost() == 0, "{pair:?}");
+    }
+}
+
+#[test]
+fn idle_pair_reaches_a_forwarded_port_although_the_relay_has_failed_unnoticed() {
+    let mut lab = Lab::new([PortRestricted, FullCone]);
+    lab.run(5 * S);
+    lab.count_idle_messages();
+    lab.relay = false;
     lab.interval = Some(100 * MS);
-    lab.run(3 * S);
-    assert!(lab.is_direct() && lab.lost() == 0);
+    lab.run(2 * S);
+    assert!(lab.is_direct());
 }

@@ -39,7 +39,8 @@ impl PeerPath {
         if self.is_app() || self.has_working_direct() {
             return None;
         }
-        Some(self.relay_path.get_or_insert_with(|| Box::new(RelayPath::new(now))))
+        let new = || Box::new(RelayPath::new(self.has_used_udp_relay, now));
+        Some(self.relay_path.get_or_insert_with(new))
     }
 
     /// Records packets that the peer sent through a UDP relay. Returns false if the channel is not this pair's.
@@ -69,7 +70,9 @@ impl PeerPath {
         from: SocketAddr,
         context: &mut StepContext,
     ) {
-        self.with_relay_path(|path, peer| path.receive_control(message, from, peer, context));
+        self.with_relay_path(context, |path, peer, context| {
+            path.receive_control(message, from, peer, context);
+        });
     }
 
     pub fn receive_channel_message(
@@ -78,27 +81,33 @@ impl PeerPath {
         channel: RelayChannel,
         context: &mut StepContext,
     ) {
-        self.with_relay_path(|path, peer| path.receive_message(message, channel, peer, context));
+        if let Message::Pong { probe_mtu_max, .. } = message {
+            self.probe_mtu_max = probe_mtu_max;
+        }
+        self.with_relay_path(context, |path, peer, context| {
+            path.receive_message(message, channel, peer, context);
+        });
     }
 
     pub(super) fn step_relay_path(&mut self, context: &mut StepContext) {
-        if self.is_app()
-            || self.with_relay_path(|path, peer| path.step(peer, context)) != Some(true)
-        {
+        self.has_used_udp_relay |= self.relay_path.as_ref().is_some_and(|path| path.has_worked);
+        if self.is_app() || self.with_relay_path(context, RelayPath::step) != Some(true) {
             self.relay_path = None;
         }
     }
 
     fn with_relay_path<T>(
         &mut self,
-        run: impl FnOnce(&mut RelayPath, &PeerFacts) -> T,
+        context: &mut StepContext,
+        run: impl FnOnce(&mut RelayPath, &PeerFacts, &mut StepContext) -> T,
     ) -> Option<T> {
         let peer = PeerFacts {
             key: &self.key,
             keys: self.keys.as_ref()?,
-            has_tcp_relay: self.has_relay,
+            search_interval: self.search_interval(context.now),
+            probe_mtu: self.probe_mtu(context),
             has_direct_path: self.has_working_direct(),
         };
-        Some(run(self.relay_path.as_mut()?, &peer))
+        Some(run(self.relay_path.as_mut()?, &peer, context))
     }
 }

@@ -23,14 +23,6 @@ fn relays_after(lab: &mut Lab, time: Duration) -> [Option<u64>; 2] {
     })
 }
 
-/// The longest time between two replies.
-fn longest_pause(lab: &Lab) -> Duration {
-    let mut replies: Vec<Instant> = lab.sent.iter().filter_map(|(_, reply)| *reply).collect();
-    replies.push(lab.now);
-    replies.sort_unstable();
-    replies.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap()
-}
-
 #[test]
 fn pair_moves_to_the_nearest_relay_within_three_seconds_and_loses_nothing() {
     for (one_ways_ms, nearest) in [(&[30][..], 0), (&[80, 10, 40], 1), (&[100, 60], 1)] {
@@ -91,7 +83,7 @@ fn any_fault_of_the_udp_path_pauses_traffic_for_less_than_two_seconds() {
         assert_eq!(relays_after(&mut lab, 5 * S), [Some(0); 2]);
         fault(&mut lab);
         assert_eq!(relays_after(&mut lab, 20 * S), [expected; 2], "{name}");
-        assert!(longest_pause(&lab) < 2 * S, "{name}: {:?}", longest_pause(&lab));
+        assert!(lab.longest_pause() < 2 * S, "{name}: {:?}", lab.longest_pause());
     }
 }
 
@@ -168,8 +160,9 @@ fn pair_needs_no_controller_even_if_it_idles_or_its_relay_dies() {
     lab.relay = false;
     assert_eq!(relays_after(&mut lab, 20 * S), [Some(0); 2]);
     lab.interval = None;
-    lab.run(900 * S);
+    lab.advance(900 * S);
     lab.relay_set(false);
+    lab.advance(S);
     lab.interval = Some(100 * MS);
     assert_eq!(relays_after(&mut lab, 5 * S), [Some(0); 2]);
     assert_eq!(lab.lost(), 0);
@@ -235,6 +228,57 @@ fn idle_pair_releases_its_channel_at_a_controller() {
 }
 
 #[test]
+fn idle_pair_leaves_a_standalone_relay_and_returns_when_both_have_lost_the_controllers() {
+    let mut lab = relayed_pair(&[10]);
+    lab.run(5 * S);
+    let probes = 2 * 60;
+    assert_eq!(lab.count_idle_messages(), probes);
+
+    lab.relay = false;
+    for n in [0, 1] {
+        lab.machines[n].paths.relay_set(false, lab.now);
+        lab.advance(75 * S);
+    }
+    lab.advance(3_600 * S);
+    lab.interval = Some(100 * MS);
+    assert_eq!((relays_after(&mut lab, 3 * S), lab.lost()), ([Some(0); 2], 0));
+}
+
+#[test]
+fn pair_meets_again_if_only_one_side_has_a_controller() {
+    let mut lab = relayed_pair(&[10]);
+    lab.run(5 * S);
+    lab.relay = false;
+    lab.machines[1].paths.relay_set(false, lab.now);
+    lab.machines[0].paths.mark_absent(&key(1), lab.now);
+    lab.udp_relays[0].pairs = None;
+    lab.run(100 * S);
+    lab.udp_relays[0].start(RateLimit::NONE, lab.now);
+    assert_eq!(relays_after(&mut lab, 15 * S), [Some(0); 2]);
+}
+
+#[test]
+fn filter_in_one_direction_pauses_traffic_for_less_than_three_seconds() {
+    for deaf in [0, 1] {
+        let mut lab = relayed_pair(&[10]);
+        lab.run(10 * S);
+        lab.deaf = Some(deaf);
+        lab.run(30 * S);
+        assert!(lab.longest_pause() < 3 * S, "{deaf}: {:?}", lab.longest_pause());
+    }
+}
+
+#[test]
+fn packets_beyond_a_frame_of_the_tcp_relay_lower_the_mtu() {
+    for (mtu, is_black_hole) in [(4_000, false), (crate::MTU_MAX, true)] {
+        let mut lab = relayed_pair(&[]);
+        lab.set_mtu(mtu);
+        lab.run(5 * S);
+        assert_eq!(lab.machines[0].paths.is_black_hole(&key(1)), is_black_hole);
+    }
+}
+
+#[test]
 fn probes_and_the_rate_limit_are_reported() {
     let status = |lab: &Lab| lab.machines[0].paths.udp_relay_statuses(lab.now).remove(0);
     let mut lab = relayed_pair(&[10]);
@@ -275,7 +319,7 @@ fn after_any_history_of_faults_both_sides_meet_at_a_running_relay() {
             }
             lab.run(rng.below(8_000) as u32 * MS);
         }
-        assert!(longest_pause(&lab) < 3 * S, "seed {seed}: {:?}", longest_pause(&lab));
+        assert!(lab.longest_pause() < 3 * S, "seed {seed}: {:?}", lab.longest_pause());
 
         lab.udp_relays[2].start(RateLimit::NONE, lab.now);
         lab.machines.iter_mut().for_each(|it| it.paths.allow_udp_relays(true, lab.now));

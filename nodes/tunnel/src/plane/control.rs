@@ -8,11 +8,14 @@ use crate::noise::{
     Event, HEADER_BYTES, Incoming, Now, PeerEvent, SendPermit, TAG_BYTES, Tai64nClock,
 };
 use std::collections::VecDeque;
+use std::sync::atomic::Ordering::SeqCst;
 use std::sync::mpsc::RecvTimeoutError;
 use std::time::SystemTime;
 
-/// How often the timers run.
+/// How often the timers run while packets pass.
 const TICK_INTERVAL: Duration = Duration::from_millis(250);
+/// Maximum number of these intervals between two ticks. That bounds the time for which expired keys stay in memory.
+const IDLE_TICKS_MAX: u32 = 40;
 /// Maximum number of requested handshakes that start in one tick. Each costs 0.2 ms.
 const INITIATIONS_MAX: usize = 64;
 
@@ -29,7 +32,10 @@ pub(crate) enum Command {
     Message(Vec<u8>, DatagramSource),
     TimestampFloor(Duration),
     UseCommonEpoch(bool),
+    /// A deadline of the paths has moved.
     Wake,
+    /// A packet has passed, or a peer's settings have changed, so a timer may be due earlier.
+    ResumeTicks,
     Stop,
 }
 
@@ -52,6 +58,16 @@ impl Plane {
     /// Selects the timestamps of other WireGuard implementations, which are 27 seconds behind ours.
     pub fn use_common_epoch(&self, is_common: bool) {
         let _ = self.commands.send(Command::UseCommonEpoch(is_common));
+    }
+
+    /// Call it after each packet. It costs one load, unless the timers were paused.
+    pub fn resume_ticks(&self) {
+        if !self.is_busy.load(Relaxed)
+            && !self.is_busy.swap(true, SeqCst)
+            && self.is_paused.load(SeqCst)
+        {
+            let _ = self.commands.send(Command::ResumeTicks);
+        }
     }
 
     pub(super) fn control(
@@ -77,13 +93,16 @@ impl Plane {
             match commands.recv_timeout(due.saturating_duration_since(clock())) {
                 Ok(Command::Stop) | Err(RecvTimeoutError::Disconnected) => return,
                 Ok(Command::Wake) => paths_due = Some(clock()),
-                Ok(command) => control.run(command),
+                Ok(command) => {
+                    control.run(command);
+                    self.record_activity();
+                    tick = tick.min(clock() + TICK_INTERVAL);
+                }
                 Err(RecvTimeoutError::Timeout) => {}
             }
             let now = clock();
             if tick <= now {
-                control.tick();
-                tick = now + TICK_INTERVAL;
+                tick = now + TICK_INTERVAL * control.tick();
             }
             if let Some(transport) = &self.transport
                 && paths_due.is_some_and(|at| at <= now)
@@ -92,12 +111,19 @@ impl Plane {
                 paths_due = next;
                 self.send_messages(messages);
 
+                if transport.paths().has_lost_path() {
+                    self.record_activity();
+                }
                 let lost_apps = transport.paths().take_lost_apps();
                 if !lost_apps.is_empty() {
                     self.initiate(lost_apps.into_iter());
                 }
             }
         }
+    }
+
+    fn record_activity(&self) {
+        self.transport.iter().for_each(|transport| transport.activity.record());
     }
 
     /// Sends path messages.
@@ -143,7 +169,7 @@ impl Control<'_> {
                 let queue_length = self.plane.messages.fetch_sub(1, Relaxed).saturating_sub(1);
                 self.receive(Incoming { datagram: &message, source: from, queue_length });
             }
-            Command::Wake | Command::Stop => {}
+            Command::Wake | Command::ResumeTicks | Command::Stop => {}
         }
     }
 
@@ -159,11 +185,29 @@ impl Control<'_> {
         Now { ms, timestamp: self.timestamps.read(unix_time, ms) }
     }
 
-    fn tick(&mut self) {
+    /// Returns the number of intervals until the next tick.
+    fn tick(&mut self) -> u32 {
         self.initiate_requested();
         let peers: Vec<Arc<PeerState>> = self.plane.peers().peers().cloned().collect();
         let now = self.now();
         peers.iter().for_each(|peer| self.run_timers(peer, now));
+
+        // Either this sees that a packet has passed, or that packet's thread sees the pause.
+        self.plane.is_paused.store(true, SeqCst);
+        if self.plane.is_busy.swap(false, SeqCst) || !self.requested.is_empty() {
+            self.plane.is_paused.store(false, SeqCst);
+            self.plane.record_activity();
+            return 1;
+        }
+        peers.iter().fold(IDLE_TICKS_MAX, |ticks, peer| {
+            let is_reachable = peer.destination() != Destination::Nowhere;
+            let is_due = |ticks: &u32| {
+                let at_ms = now.ms + (TICK_INTERVAL * *ticks).as_millis() as u64;
+                peer.has_staged()
+                    || is_reachable && self.handshakes.is_due(peer.id, peer.demand(), at_ms)
+            };
+            (1..ticks).find(is_due).unwrap_or(ticks)
+        })
     }
 
     fn initiate_requested(&mut self) {

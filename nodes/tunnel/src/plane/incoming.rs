@@ -233,12 +233,10 @@ impl Plane {
         from
     }
 
-    /// The peer needs to learn that its channel works, even if the copies over TCP are faster.
+    /// The peer needs to learn that its path works, even if the copies over TCP are faster.
     fn count_duplicate(&self, series: &Series, reason: DropReason) {
-        if let (DropReason::Replayed, DatagramSource::Channel(channel), Some(transport)) =
-            (reason, series.from, &self.transport)
-        {
-            transport.paths().count_channel_duplicate(&series.peer.key, channel);
+        if let (DropReason::Replayed, Some(transport)) = (reason, &self.transport) {
+            transport.paths().count_duplicate(&series.peer.key, series.from);
         }
     }
 
@@ -316,6 +314,7 @@ impl Plane {
         if peer.channel.record_received(&session, has_data, now_ms) && peer.has_staged() {
             let _ = self.commands.send(Command::Staged(peer.id));
         }
+        self.resume_ticks();
         if !refusals.is_empty() {
             self.send_refusals(&peer, &refusals);
         }

@@ -112,6 +112,9 @@ pub(crate) struct Plane {
     /// `None` for a hub, which follows its peers' source addresses.
     transport: Option<Arc<PeerTransport>>,
     commands: Sender<Command>,
+    /// A packet has passed since the control thread's last tick, and that thread has postponed its next one.
+    is_busy: AtomicBool,
+    is_paused: AtomicBool,
     messages: AtomicUsize,
     relayed: Mutex<Option<SyncSender<(PublicKey, Bytes)>>>,
     stop: StopSignal,
@@ -214,6 +217,8 @@ impl Plane {
             ident_hook: OnceLock::new(),
             transport: transport.clone(),
             commands,
+            is_busy: AtomicBool::default(),
+            is_paused: AtomicBool::default(),
             messages: AtomicUsize::new(0),
             relayed: Mutex::new(transport.is_some().then_some(relayed)),
             stop: StopSignal::new().map_err(failed)?,
@@ -455,7 +460,9 @@ impl Plane {
             Destination::Nowhere => SendVia::Nowhere,
             Destination::Address(at) => SendVia::Direct(at),
             Destination::Routed => {
-                let routed = |transport: &Arc<PeerTransport>| transport.send_via(&peer.key, kind);
+                let routed = |transport: &Arc<PeerTransport>| {
+                    transport.send_via(&peer.key, kind, segment_size)
+                };
                 let routed = self.transport.as_ref().map(routed);
                 let (via, is_black_hole) = routed.unwrap_or((SendVia::Nowhere, false));
                 peer.is_black_hole.store(is_black_hole, Relaxed);

@@ -234,6 +234,7 @@ impl Plane {
             let Recipient { peer, .. } = &recipient;
             self.send(socket, peer, datagrams, segment_size, DatagramKind::Data);
             peer.record_sent(datagrams.len(), true, self.now_ms());
+            self.resume_ticks();
         }
     }
 

@@ -1,0 +1,73 @@
+//! An idle pair sends nothing while a TCP relay reaches the peer, because that relay carries its next packet.
+//!
+//! A machine that has lost the relay, or whose relay has lost the peer, keeps the path open and searches for a lost one.
+//! If all controllers fail, both sides do that, so their pings open the NATs again.
+
+use super::*;
+
+/// Interval between searches for a peer that no TCP relay reaches.
+const SEARCH_INTERVAL: Duration = Duration::from_secs(10);
+/// The same once the peer has been absent from the relay for a while, and is probably switched off.
+const SLOW_SEARCH_INTERVAL: Duration = Duration::from_secs(300);
+const SLOW_SEARCH_AFTER: Duration = Duration::from_secs(600);
+
+impl PeerPath {
+    /// Returns `None` while a TCP relay reaches the peer.
+    pub(super) fn search_interval(&self, now: Instant) -> Option<Duration> {
+        match self.presence {
+            _ if !self.has_relay => Some(SEARCH_INTERVAL),
+            Presence::Absent(since) if within(now, since, SLOW_SEARCH_AFTER) => {
+                Some(SEARCH_INTERVAL)
+            }
+            Presence::Absent(_) => Some(SLOW_SEARCH_INTERVAL),
+            Presence::Unknown | Presence::Present => None,
+        }
+    }
+
+    /// Stops the keepalives of an idle direct path.
+    pub(super) fn fall_dormant(&mut self, context: &mut StepContext) {
+        let now = context.now;
+        let is_idle = !self.is_used(now) && self.search_interval(now).is_none() && !self.is_app();
+        // WireGuard may have found the path by itself, to a peer that never connects to the relay.
+        if let Some(direct) = self.direct.as_mut().filter(|_| is_idle && self.was_at_relay) {
+            direct.is_dormant = true;
+            context.public_address.keep_mapping(now);
+        }
+    }
+
+    /// Forgets a dormant path through a NAT, and punches a new one after `delay`. A packet that reaches some NATs
+    /// before their own host has sent one makes them choose another port.
+    pub(super) fn wake(&mut self, delay: Duration, now: Instant) {
+        let has_expired = |direct: &mut DirectPath| {
+            direct.is_dormant && direct.is_stale(now) && !self.endpoints.contains(&direct.endpoint)
+        };
+        if self.direct.take_if(has_expired).is_some() {
+            self.last_data = Some(now);
+            self.schedule_rounds(now, delay);
+        }
+    }
+
+    /// Resumes keepalives and searches, because no TCP relay reaches the peer any more.
+    pub(super) fn resume_searches(&mut self, now: Instant) {
+        self.direct.iter_mut().for_each(|direct| direct.is_dormant = false);
+        self.next_former_ping = self.former_endpoint.map(|_| now);
+        if self.has_used_udp_relay
+            && self.udp_relay().is_none()
+            && let Some(path) = self.open_relay_path(now)
+        {
+            path.restart_search(now);
+        }
+    }
+
+    pub(super) fn ping_former_endpoint(&mut self, context: &mut StepContext) {
+        let now = context.now;
+        if self.next_former_ping.take_if(|at| *at <= now).is_some()
+            && let Some((at, interval)) = self.former_endpoint.zip(self.search_interval(now))
+        {
+            self.next_former_ping = Some(now + interval);
+            if self.direct.is_none() {
+                self.ping(at, context);
+            }
+        }
+    }
+}
