@@ -384,21 +384,30 @@ impl Policy {
     /// How this machine reaches a split DNS server that it hosts, or whose subnet it routes.
     fn own_server(&self, server: SocketAddr) -> Option<Attempt> {
         let map = self.map.read();
-        let is_hosted = map.own_addresses().iter().any(|own| own.addr() == server.ip());
-        let lists = map.own().map(|own| [&own.networks, &own.networks_plain])?;
-        let routes = lists.map(|list| networks::parse(list.as_ref())).concat();
-        let is_routed =
-            routes.iter().any(|it| !networks::is_internet(it) && it.contains(&server.ip()));
+        let mut sources = map.own_addresses().into_iter().map(|own| own.addr());
+        let source = sources.find(|own| own.is_ipv4() == server.is_ipv4());
+        let is_listed = |list: &Option<_>| {
+            let routes = networks::parse(list.as_ref());
+            routes.iter().any(|it| !networks::is_internet(it) && it.contains(&server.ip()))
+        };
+        let is_masqueraded = is_listed(&map.own()?.networks);
+        let is_plain = is_listed(&map.own()?.networks_plain);
         drop(map);
 
         let origin = Origin { client: server.ip(), asked: None, is_relayed: false };
-        let path = match is_hosted {
-            // In userspace mode the host does not have that address.
-            true => self.tunnel_transport.is_none().then(|| Path::Socket(SocketOptions::default())),
-            false => (is_routed && !self.is_tunneled(server.ip()))
-                .then(|| self.path(origin, server, false)),
+        // In userspace mode the host lacks the machine's addresses.
+        let source = source.filter(|_| self.tunnel_transport.is_none());
+        let path = match self.path(origin, server, false) {
+            _ if source == Some(server.ip()) => Path::Socket(SocketOptions::default()),
+            _ if self.is_tunneled(server.ip()) => return None,
+            path if is_masqueraded => path,
+            // The server's firewall may admit only the CVLAN's addresses.
+            Path::Socket(options) if is_plain => {
+                Path::Socket(SocketOptions { source: Some(source?), ..options })
+            }
+            _ => return None,
         };
-        Some(Attempt { server, path: path?, kind: Kind::Split })
+        Some(Attempt { server, path, kind: Kind::Split })
     }
 
     fn path(&self, origin: Origin, server: SocketAddr, is_tunneled: bool) -> Path {

@@ -1,4 +1,4 @@
-//! Detects MTU black holes on a direct path. Some networks silently drop large datagrams: pings
+//! Detects MTU black holes on a path. Some networks silently drop large datagrams: pings
 //! pass, but every large transfer hangs. No I/O, no clock.
 //!
 //! ```text
@@ -7,7 +7,8 @@
 //!     └──── a second later while large packets are sent, else a minute ────┘
 //! ```
 
-use crate::direct_path::PONG_TIMEOUT_MIN;
+use crate::MTU_MIN;
+use crate::direct_path::{DirectPath, PONG_TIMEOUT_MIN};
 use std::time::{Duration, Instant};
 
 /// Interval between probes of a path, because networks change.
@@ -19,9 +20,67 @@ const LARGE_BYTES: usize = 1_200;
 /// Number of lost probes in a row that prove a black hole. Congestion loses single ones.
 const LOST_PROBES_MAX: u32 = 4;
 
-/// Tracks whether one path carries full-size datagrams.
+/// The sizes that one path carries.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct PathMtu {
+    full: ProbedSize,
+    /// Probed if the full MTU fails. Below it, only the TCP relay carries every packet.
+    minimum: ProbedSize,
+    /// A probe of either size has been answered.
+    pub is_known: bool,
+}
+
+impl PathMtu {
+    pub fn start(&mut self, now: Instant) {
+        self.full.start(now);
+    }
+
+    pub fn is_black_hole(&self) -> bool {
+        self.full.is_black_hole
+    }
+
+    pub fn is_below_minimum(&self) -> bool {
+        self.minimum.is_black_hole
+    }
+
+    pub fn record_sent(&mut self, size: usize, now: Instant) {
+        self.full.record_sent(size, now);
+        self.minimum.record_sent(size, now);
+    }
+
+    /// Returns the MTUs to probe now. The caller sends a small ping beside them, which shows whether the path works at all.
+    pub fn take_due_probes(
+        &mut self,
+        mtu: u16,
+        path: &DirectPath,
+        is_used: bool,
+        now: Instant,
+    ) -> Vec<u16> {
+        let last_pong = (is_used && !path.suspect).then_some(path.last_pong);
+        let full = self.full.step(last_pong, path.round_trip, now).then_some(mtu);
+        match self.full.is_black_hole {
+            false => self.minimum = ProbedSize::default(),
+            true if last_pong.is_some() => self.minimum.start(now),
+            true => {}
+        }
+        let minimum = self.minimum.step(last_pong, path.round_trip, now).then_some(MTU_MIN);
+        full.into_iter().chain(minimum).collect()
+    }
+
+    pub fn record_reply(&mut self, mtu: u16, now: Instant) {
+        let is_minimum = mtu == MTU_MIN && self.full.is_black_hole;
+        if is_minimum { &mut self.minimum } else { &mut self.full }.record_reply(now);
+        self.is_known = true;
+    }
+
+    pub fn due(&self) -> Option<Instant> {
+        self.full.due().into_iter().chain(self.minimum.due()).min()
+    }
+}
+
+/// Tracks whether one path carries datagrams of one size.
+#[derive(Clone, Copy, Debug, Default)]
+struct ProbedSize {
     /// When the next step is due.
     next: Option<Instant>,
     /// When the outstanding MTU probe was sent.
@@ -29,17 +88,17 @@ pub(crate) struct PathMtu {
     lost_probes: u32,
     /// When the last verdict was reached.
     last_verdict: Option<Instant>,
-    pub is_black_hole: bool,
+    is_black_hole: bool,
 }
 
-impl PathMtu {
+impl ProbedSize {
     /// Starts probing: the peer responds on this path and supports MTU probes.
-    pub fn start(&mut self, now: Instant) {
+    fn start(&mut self, now: Instant) {
         self.next.get_or_insert(now);
     }
 
     /// Brings the next probe forward if the datagram is large.
-    pub fn record_sent(&mut self, size: usize, now: Instant) {
+    fn record_sent(&mut self, size: usize, now: Instant) {
         if size < LARGE_BYTES || self.is_black_hole {
             return;
         }
@@ -51,13 +110,13 @@ impl PathMtu {
     }
 
     /// When [`Self::step`] is due.
-    pub fn due(&self) -> Option<Instant> {
+    fn due(&self) -> Option<Instant> {
         self.next
     }
 
     /// Returns true if the caller should send an MTU probe now. `last_pong` is the time of the
     /// last reply to a small ping; `None` while the peer is idle or the path is suspect.
-    pub fn step(&mut self, last_pong: Option<Instant>, round_trip: Duration, now: Instant) -> bool {
+    fn step(&mut self, last_pong: Option<Instant>, round_trip: Duration, now: Instant) -> bool {
         if self.next.is_none_or(|at| now < at) {
             return false;
         }
@@ -83,7 +142,7 @@ impl PathMtu {
     }
 
     /// Records the reply to an MTU probe.
-    pub fn record_reply(&mut self, now: Instant) {
+    fn record_reply(&mut self, now: Instant) {
         *self =
             Self { next: Some(now + PROBE_INTERVAL), last_verdict: Some(now), ..Self::default() };
     }
@@ -97,7 +156,7 @@ mod tests {
     fn path_is_black_hole_if_only_mtu_probes_are_lost() {
         let start = Instant::now();
         let at = |ms| start + Duration::from_millis(ms);
-        let (mut width, round_trip) = (PathMtu::default(), Duration::from_millis(20));
+        let (mut width, round_trip) = (ProbedSize::default(), Duration::from_millis(20));
         assert!(!width.step(Some(start), round_trip, start), "the peer may know no long pings");
         width.start(start);
         // A broken path loses small pings too.

@@ -26,6 +26,7 @@ cvlanctl node update laptop --owner ann
 add_subnet router files 10.5.3
 cvlanctl route add 10.5.3.0/24 --via router --masquerade=false
 start_dns files 10.5.3.2
+on files nft 'table inet only { chain input { type filter hook input priority 0; ip saddr != 10.64.0.0/24 udp dport 53 drop; }; }'
 cvlanctl domain add corp.example --servers 10.5.3.2
 eventually prints 192.0.2.77 look_up laptop
 

@@ -83,7 +83,8 @@ struct Ping {
     id: u64,
     to: SocketAddr,
     sent: Instant,
-    is_mtu_probe: bool,
+    /// The MTU that it probes, if it is padded.
+    mtu: Option<u16>,
 }
 
 /// State that the paths to all peers share, borrowed by one of them for a step.
@@ -226,7 +227,9 @@ impl PeerPath {
     /// MTU is 1280 on every path.
     pub fn is_black_hole(&self) -> bool {
         let relayed = self.relay_path.as_ref().filter(|_| self.direct.is_none());
-        self.mtu.is_black_hole || self.is_app() || relayed.is_some_and(|path| path.is_black_hole())
+        self.mtu.is_black_hole()
+            || self.is_app()
+            || relayed.is_some_and(|path| path.is_black_hole())
     }
 
     /// Records the size of a sent datagram.
@@ -438,18 +441,16 @@ impl PeerPath {
                 let Some(ping) = ping_index.map(|at| self.pings.swap_remove(at)) else { return };
                 self.last_pong = Some((from, now));
                 self.probe_mtu_max = probe_mtu_max;
-                if !ping.is_mtu_probe {
+                if ping.mtu.is_none() {
                     let round_trip = now.saturating_duration_since(ping.sent);
                     let packets = (!self.is_app()).then_some(packets);
                     self.record_pong(PathPong { from, round_trip, packets }, now);
                 }
                 if self.direct_address() == Some(from) {
-                    match ping.is_mtu_probe {
-                        true => self.mtu.record_reply(now),
-                        false if probe_mtu_max.is_some() && self.is_used(now) => {
-                            self.mtu.start(now)
-                        }
-                        false => {}
+                    match ping.mtu {
+                        Some(mtu) => self.mtu.record_reply(mtu, now),
+                        None if probe_mtu_max.is_some() && self.is_used(now) => self.mtu.start(now),
+                        None => {}
                     }
                 }
             }
@@ -494,7 +495,9 @@ impl PeerPath {
                 direct.record_pong(pong, now);
                 let timeout = if direct.was_verified { REVERIFY_TIMEOUT } else { VERIFY_TIMEOUT };
                 // Without a relay, a path that has worked is better than none.
-                if direct.drops_packets(timeout) && (has_relay || !direct.was_verified) {
+                if direct.drops_packets(timeout) && (has_relay || !direct.was_verified)
+                    || self.mtu.is_below_minimum() && has_relay
+                {
                     tracing::info!(%at, "this path passes pings but drops WireGuard packets");
                     (self.direct, self.round, self.blocked_since) = (None, None, Some(now));
                     self.mtu = PathMtu::default();
@@ -560,18 +563,16 @@ impl PeerPath {
         deadlines.into_iter().flatten().min()
     }
 
-    /// Sends an MTU probe if one is due. A small ping beside it shows whether the path works at
-    /// all.
     fn check_mtu(&mut self, context: &mut StepContext) {
-        let now = context.now;
-        let (path, is_used) = (self.direct.as_ref(), self.is_used(now));
-        let last_pong = path.filter(|it| is_used && !it.suspect).map(|direct| direct.last_pong);
-        let round_trip = path.map(|direct| direct.round_trip).unwrap_or_default();
-        if self.mtu.step(last_pong, round_trip, now)
-            && let Some(at) = self.direct_address()
-        {
+        let (mtu, is_used) = (self.probe_mtu(context), self.is_used(context.now));
+        let Some(direct) = &self.direct else {
+            self.mtu = PathMtu::default();
+            return;
+        };
+        let at = direct.endpoint;
+        for mtu in self.mtu.take_due_probes(mtu, direct, is_used, context.now) {
             self.ping(at, context);
-            self.ping_with(at, true, context);
+            self.ping_with(at, Some(mtu), context);
         }
     }
 
@@ -613,7 +614,7 @@ impl PeerPath {
             }
         };
         if self.direct.is_some() {
-            self.ping_with(at, false, context);
+            self.ping_with(at, None, context);
         }
     }
 
@@ -623,19 +624,16 @@ impl PeerPath {
         {
             return;
         }
-        self.ping_with(at, false, context);
+        self.ping_with(at, None, context);
     }
 
-    fn ping_with(&mut self, at: SocketAddr, is_mtu_probe: bool, context: &mut StepContext) {
+    fn ping_with(&mut self, at: SocketAddr, mtu: Option<u16>, context: &mut StepContext) {
         if self.pings.len() >= PINGS_MAX {
             self.pings.remove(0);
         }
         let id = next_id(context);
-        self.pings.push(Ping { id, to: at, sent: context.now, is_mtu_probe });
-        let message = match is_mtu_probe {
-            true => Message::MtuProbe(id, self.probe_mtu(context)),
-            false => Message::Ping(id),
-        };
+        self.pings.push(Ping { id, to: at, sent: context.now, mtu });
+        let message = mtu.map_or(Message::Ping(id), |mtu| Message::MtuProbe(id, mtu));
         self.send_message(message, MessageTarget::Address(at), context);
     }
 

@@ -92,14 +92,11 @@ impl RelayPath {
     }
 
     pub fn is_black_hole(&self) -> bool {
-        self.selected.as_ref().map_or(self.exceeds_tcp_frame, |it| it.mtu.is_black_hole)
+        self.selected.as_ref().map_or(self.exceeds_tcp_frame, |it| it.mtu.is_black_hole())
     }
 
     pub fn record_size(&mut self, size: usize, now: Instant) {
-        if let Some(Selected { mtu, minimum_mtu, .. }) = &mut self.selected {
-            mtu.record_sent(size, now);
-            minimum_mtu.record_sent(size, now);
-        }
+        self.selected.iter_mut().for_each(|selected| selected.mtu.record_sent(size, now));
     }
 
     /// Records data that has no direct path.
@@ -369,8 +366,9 @@ impl RelayPath {
             }
         }
 
-        for mtu in selected.take_due_pings(peer.probe_mtu, is_used, now) {
-            ping(binding, mtu, peer, context);
+        for mtu in selected.mtu.take_due_probes(peer.probe_mtu, &selected.liveness, is_used, now) {
+            ping(binding, None, peer, context);
+            ping(binding, Some(mtu), peer, context);
         }
 
         // Without a TCP relay, a bad path is better than none.

@@ -1,7 +1,6 @@
 //! The channel that carries a pair's packets: whether it is alive, passes WireGuard, and has the full MTU. No I/O, no clock.
 
 use super::binding::{Binding, SentPing};
-use crate::MTU_MIN;
 use crate::datagram::RelayChannel;
 use crate::direct_path::{DirectPath, PathPong, VERIFY_TIMEOUT};
 use crate::path_mtu::PathMtu;
@@ -12,10 +11,6 @@ pub(super) struct Selected {
     pub channel: RelayChannel,
     pub liveness: DirectPath,
     pub mtu: PathMtu,
-    /// Probed if the full MTU fails. Below it, only the TCP relay carries every packet.
-    pub minimum_mtu: PathMtu,
-    /// A probe of either size has been answered.
-    has_mtu: bool,
 }
 
 impl Selected {
@@ -26,59 +21,24 @@ impl Selected {
         mtu.start(now);
         let round_trip = binding.round_trip.as_ref()?.get();
         let pong = PathPong { from: channel.at, round_trip, packets: Some(binding.peer_packets) };
-        Some(Self {
-            relay: binding.relay,
-            channel,
-            liveness: DirectPath::new(pong, now),
-            mtu,
-            minimum_mtu: PathMtu::default(),
-            has_mtu: false,
-        })
+        Some(Self { relay: binding.relay, channel, liveness: DirectPath::new(pong, now), mtu })
     }
 
     /// Returns true if the packet should also take the TCP relay.
     pub fn record_sent(&mut self, now: Instant) -> bool {
-        let is_suspect = !self.has_mtu || self.liveness.is_suspect(now);
+        let is_suspect = !self.mtu.is_known || self.liveness.is_suspect(now);
         self.liveness.record_sent(now);
         is_suspect
     }
 
     /// Returns true if the path passes only pings or only small packets, from the start or since some moment.
     pub fn is_useless(&self) -> bool {
-        self.liveness.drops_packets(VERIFY_TIMEOUT) || self.minimum_mtu.is_black_hole
-    }
-
-    /// Returns the pings that are due, each with the MTU that it probes.
-    pub fn take_due_pings(&mut self, mtu: u16, is_used: bool, now: Instant) -> Vec<Option<u16>> {
-        let DirectPath { last_pong, suspect, round_trip, .. } = self.liveness;
-        let last_pong = (is_used && !suspect).then_some(last_pong);
-        let mut pings = Vec::new();
-        if self.mtu.step(last_pong, round_trip, now) {
-            pings.push(Some(mtu));
-        }
-        match self.mtu.is_black_hole {
-            false => self.minimum_mtu = PathMtu::default(),
-            true if last_pong.is_some() => self.minimum_mtu.start(now),
-            true => {}
-        }
-        if self.minimum_mtu.step(last_pong, round_trip, now) {
-            pings.push(Some(MTU_MIN));
-        }
-
-        // A small ping beside a probe shows whether the path works at all.
-        if !pings.is_empty() {
-            pings.insert(0, None);
-        }
-        pings
+        self.liveness.drops_packets(VERIFY_TIMEOUT) || self.mtu.is_below_minimum()
     }
 
     pub fn record_pong(&mut self, ping: SentPing, packets: u32, now: Instant) {
-        if let Some(size) = ping.mtu {
-            let is_minimum = size == MTU_MIN && self.mtu.is_black_hole;
-            let probed = if is_minimum { &mut self.minimum_mtu } else { &mut self.mtu };
-            probed.record_reply(now);
-            self.has_mtu = true;
-            return;
+        if let Some(mtu) = ping.mtu {
+            return self.mtu.record_reply(mtu, now);
         }
         self.mtu.start(now);
         let round_trip = now.saturating_duration_since(ping.sent);
@@ -87,6 +47,6 @@ impl Selected {
     }
 
     pub fn due(&self) -> Option<Instant> {
-        [self.liveness.due(), self.mtu.due(), self.minimum_mtu.due()].into_iter().flatten().min()
+        self.liveness.due().into_iter().chain(self.mtu.due()).min()
     }
 }

@@ -221,6 +221,16 @@ fn black_hole_at_the_size_of_the_packets_is_detected_within_two_seconds() {
 }
 
 #[test]
+fn path_below_the_minimum_mtu_gives_way_to_the_relay() {
+    let mut lab = Lab::new([PortRestricted; 2]);
+    lab.size = 1_312;
+    lab.run(10 * S);
+    lab.path_mtu = 1_280;
+    assert_eq!(lab.run(20 * S), [SendVia::Relay; 2]);
+    assert!(lab.longest_pause() < 5 * S, "{:?}", lab.longest_pause());
+}
+
+#[test]
 fn filter_in_one_direction_pauses_traffic_for_less_than_three_seconds() {
     for (deaf, offset_ms) in [(0, 0), (0, 500), (1, 0), (1, 250), (1, 750)] {
         let mut lab = Lab::new([PortRestricted; 2]);
