@@ -173,24 +173,35 @@ impl fmt::Display for Seq {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct Epoch(pub [u8; 16]);
 
+/// An epoch that replaces another has 32 random bits, its origin's 32 bits, this mark of 20 bits, and its time.
+const SUCCESSOR_MARK: u64 = 0xe90c4 << 44;
+
 impl Epoch {
-    /// Returns an epoch that replaces this one. It ends with the tags of its last two predecessors, so that a machine
-    /// recognises a replaced epoch that it has never seen.
-    pub fn successor(self, random: [u8; 8]) -> Self {
-        let [_, parent] = self.replaced_tags();
-        let tags = u128::from(self.tag()) << 32 | u128::from(parent);
-        Self((u128::from(u64::from_be_bytes(random)) << 64 | tags).to_be_bytes())
+    /// The latest time that an epoch can have, in the year 2527.
+    pub const TIME_MAX_MS: u64 = (1 << 44) - 1;
+
+    /// Returns an epoch that replaces this one, also if the clock is behind.
+    pub fn successor(self, random: [u8; 4], now_ms: u64) -> Self {
+        let time_ms = now_ms.max(self.time_ms() + 1).min(Self::TIME_MAX_MS);
+        let ids = u64::from(u32::from_be_bytes(random)) << 32 | u64::from(self.origin());
+        Self((u128::from(ids) << 64 | u128::from(SUCCESSOR_MARK | time_ms)).to_be_bytes())
     }
 
-    /// The first 32 bits, which tell the epochs of one cluster apart.
-    pub fn tag(self) -> u32 {
-        (u128::from_be_bytes(self.0) >> 96) as u32
+    /// Returns true if `other` has the same origin, and did not begin later. Two epochs with one time replace each other,
+    /// because neither is known to have the later revocations.
+    pub fn replaces(self, other: Self) -> bool {
+        self != other && self.origin() == other.origin() && other.time_ms().max(1) <= self.time_ms()
     }
 
-    /// The tags of the last two predecessors, the older first. They are random in a first epoch, and in any epoch of 0.6.
-    pub fn replaced_tags(self) -> [u32; 2] {
-        let bits = u128::from_be_bytes(self.0);
-        [bits as u32, (bits >> 32) as u32]
+    /// When the epoch began. It is 0 for a wholly random epoch: a cluster's first, and any epoch of version 0.6.
+    pub fn time_ms(self) -> u64 {
+        let time_ms = u128::from_be_bytes(self.0) as u64 ^ SUCCESSOR_MARK;
+        if time_ms <= Self::TIME_MAX_MS { time_ms } else { 0 }
+    }
+
+    /// The first 32 bits of the last wholly random epoch, which all its successors share.
+    fn origin(self) -> u32 {
+        (u128::from_be_bytes(self.0) >> if self.time_ms() == 0 { 96 } else { 64 }) as u32
     }
 }
 

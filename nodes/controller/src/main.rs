@@ -12,13 +12,13 @@ use cvlan_controller::process::address_warnings::check_addresses;
 use cvlan_controller::process::config::{ConfigError, Settings};
 use cvlan_controller::process::reachability::{AdvertisedListener, missing_settings};
 use cvlan_controller::process::start::{Options, Running, StartError, StopReason, start_with};
-use cvlan_core::id::Epoch;
 use cvlan_core::rejection::with_causes;
 use cvlan_core::released_text::{BANNER_LOGIN, BANNER_METRICS, BANNER_SUPERADMIN};
 use cvlan_core::version;
 use cvlan_help::Page;
 use cvlan_runtime::base::recent_log::RecentLog;
 use cvlan_runtime::base::single_line::SingleLine;
+use cvlan_runtime::cluster::force::LeftEpoch;
 use cvlan_runtime::cluster::runtime_error::RuntimeError;
 use cvlan_runtime::http::proxied::TrustedProxies;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -176,12 +176,12 @@ the full procedure.")]
     /// Add every new event and the encrypted keys to the backup directory, so that one recovery key
     /// restores this host. Restarts the service
     RecoveryKey(setup::recovery::RecoveryKey),
-    /// Abandon a restore, on the original host: restart the service as the only cluster member, in a
+    /// Use a controller again that machines refuse after a restore: restart the service as the only cluster member, in a
     /// new epoch that machines accept
     Reclaim {
-        /// The epoch that the machines refuse, from `cvlancli status`
-        #[arg(value_parser = |text: &str| text.parse::<Epoch>().or(Err("an epoch is 32 hex digits")))]
-        epoch: Epoch,
+        /// The epoch that the machines refuse, as `cvlancli status` shows it
+        #[arg(value_name = "EPOCH@TIME")]
+        epoch: LeftEpoch,
     },
     /// Encrypt the host's settings and gateway for the backup. cvlan-backup-host.timer runs this
     #[command(hide = true)]

@@ -263,16 +263,16 @@ impl ControllerClient {
 
     /// Fails if this agent has left the epoch of the controller that has just responded at `url`.
     pub fn check_epoch(&self, url: &ControllerUrl, epoch: Epoch) -> Result<(), ControllerError> {
-        if !self.left_epochs.contains(epoch) {
+        let Some(left_ms) = self.left_epochs.replacement_of(epoch).map(Epoch::time_ms) else {
             *self.epoch_refusal.lock() = None;
             return Ok(());
-        }
+        };
         let host = self.https().avoid(&url.host.to_ascii_lowercase());
         let host = host.map_or_else(|| url.host.clone(), |address| address.to_string());
         let what = format!(
             "refusing the controller at {host}, because a restore or a forced new cluster has \
              replaced it; switch it off. To use it again instead, as the only cluster member, run \
-             `sudo cvlan-api reclaim {epoch}` on its host"
+             `sudo cvlan-api reclaim {epoch}@{left_ms}` on its host"
         );
         *self.epoch_refusal.lock() = Some(what.clone());
         Err(ControllerError::Untrusted { code: "epoch_left", what })

@@ -151,7 +151,7 @@ impl CvlandClient<'_> {
             ca_pin: active_ca.unwrap_or(*ca_pin).to_vec(),
             urls,
             offloads_off: relay_config.offloads_off,
-            left_epochs: self.shared.store.borrow().left_epochs().tags(),
+            epoch: self.shared.store.borrow().left_epochs().current().map(|it| it.to_string()),
         });
         Ok(Config {
             checkpoint,

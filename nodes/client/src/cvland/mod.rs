@@ -499,8 +499,8 @@ impl<T: Tunnel> Daemon<T> {
         else {
             return;
         };
-        let (urls, left_epochs) = (relays.urls.clone(), relays.left_epochs.clone());
-        self.relays = Some(Relays { node_id, ca_pin, urls, left_epochs });
+        let epoch = relays.epoch().parse().ok();
+        self.relays = Some(Relays { node_id, ca_pin, urls: relays.urls.clone(), epoch });
         self.update_relays();
     }
 

@@ -729,7 +729,7 @@ fn parse_force(given: Option<&str>) -> Result<Option<Force>, ConfigError> {
         None => Ok(None),
         Some("") => Ok(Some(Force::DryRun)),
         Some(text) => match text.parse() {
-            Ok(epoch) => Ok(Some(Force::Apply(epoch))),
+            Ok(left) => Ok(Some(Force::Apply(left))),
             Err(_) => Err(ConfigError::Epoch(text.to_owned())),
         },
     }

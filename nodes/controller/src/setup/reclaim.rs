@@ -1,4 +1,4 @@
-//! `cvlan-api reclaim EPOCH`: restarts the service once with `--force-new-cluster`, so that machines accept it again.
+//! `cvlan-api reclaim EPOCH@TIME`: restarts the service once with `--force-new-cluster`, so that machines accept it again.
 
 use crate::env_file::EnvFile;
 use crate::service_user::SETTINGS;
@@ -6,15 +6,16 @@ use crate::setup::program::{UNIT, can_manage_services, systemctl};
 use crate::setup::prompt::report;
 use crate::setup::settings::ServiceSettings;
 use anyhow::{Context, ensure};
-use cvlan_core::id::Epoch;
+use cvlan_runtime::cluster::force::LeftEpoch;
 use cvlan_runtime::security::key_files::Keys;
 
 const VARIABLE: &str = "CVLAN_FORCE_NEW_CLUSTER";
 
-pub fn run(left: Epoch) -> anyhow::Result<()> {
+pub fn run(LeftEpoch { epoch: left, left_ms }: LeftEpoch) -> anyhow::Result<()> {
+    let setting = format!("{VARIABLE}={left}@{left_ms}");
     ensure!(
         can_manage_services(),
-        "reclaim needs root and systemd (hint: use sudo, or restart the controller with {VARIABLE}={left})"
+        "reclaim needs root and systemd (hint: use sudo, or restart the controller with {setting})"
     );
     let settings = ServiceSettings::existing(EnvFile::read(SETTINGS)?.unwrap_or_default());
     let keys = Keys::of(&settings.data_dir().join("keys"));
@@ -26,7 +27,7 @@ pub fn run(left: Epoch) -> anyhow::Result<()> {
     );
 
     // The service's own start has the right user and settings. The variable leaves no trace in a file or a backup.
-    systemctl(&["set-environment", &format!("{VARIABLE}={left}")])?;
+    systemctl(&["set-environment", &setting])?;
     let restarted = systemctl(&["restart", UNIT]);
     systemctl(&["unset-environment", VARIABLE])?;
     ensure!(

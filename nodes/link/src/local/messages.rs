@@ -243,9 +243,9 @@ pub struct Relays {
     /// Offloads to disable, as configured on the controller.
     #[prost(string, repeated, tag = "4")]
     pub offloads_off: Vec<String>,
-    /// The tags of the epochs whose relays are refused.
-    #[prost(fixed32, repeated, tag = "5")]
-    pub left_epochs: Vec<u32>,
+    /// The relays of the epochs that this one replaces are refused.
+    #[prost(string, optional, tag = "5")]
+    pub epoch: Option<String>,
 }
 
 /// The identity and status of a data daemon.

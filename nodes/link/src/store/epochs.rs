@@ -1,34 +1,35 @@
-//! Records the epochs that this agent has left. The host that a restore has replaced may return, with valid keys and
-//! without the revocations since the backup.
+//! Records the epoch that this agent follows, so that it refuses the epochs which that one [replaces](Epoch::replaces).
+//! The host of a replaced epoch may return, with valid keys and without the later revocations.
 
 use super::{Store, StoreError};
 use cvlan_base::id::Epoch;
 use parking_lot::Mutex;
+use rusqlite::OptionalExtension;
 use std::sync::Arc;
 
-/// The last row is the current epoch. A row never moves, so a left epoch never becomes current again. The table outlasts
-/// the checkpoint, which a disabled node loses.
+/// The only row outlasts the checkpoint, which a disabled node loses.
 const SCHEMA: &str = "
-CREATE TABLE IF NOT EXISTS epoch (at INTEGER PRIMARY KEY, tag INTEGER NOT NULL UNIQUE) STRICT;
+CREATE TABLE IF NOT EXISTS last_epoch (
+    id INTEGER PRIMARY KEY CHECK (id = 1), epoch TEXT NOT NULL, is_enforced INTEGER NOT NULL
+) STRICT;
 ";
-/// Maximum number of stored epochs.
-const EPOCHS_MAX: i64 = 64;
 
-/// The [tags](Epoch::tag) of the epochs that an agent refuses. Clones share them.
+/// The epochs that an agent refuses, given as the epoch that replaces them. Clones share it.
 #[derive(Clone, Debug, Default)]
-pub struct LeftEpochs(Arc<Mutex<Vec<u32>>>);
+pub struct LeftEpochs(Arc<Mutex<Option<Epoch>>>);
 
 impl LeftEpochs {
-    pub fn new(tags: Vec<u32>) -> Self {
-        Self(Arc::new(Mutex::new(tags)))
+    pub fn before(current: Option<Epoch>) -> Self {
+        Self(Arc::new(Mutex::new(current)))
     }
 
-    pub fn tags(&self) -> Vec<u32> {
-        self.0.lock().clone()
+    pub fn current(&self) -> Option<Epoch> {
+        *self.0.lock()
     }
 
-    pub fn contains(&self, epoch: Epoch) -> bool {
-        self.0.lock().contains(&epoch.tag())
+    /// Returns the current epoch if the agent refuses `epoch`.
+    pub fn replacement_of(&self, epoch: Epoch) -> Option<Epoch> {
+        self.current().filter(|current| current.replaces(epoch))
     }
 }
 
@@ -38,53 +39,38 @@ impl Store {
         self.left_epochs.clone()
     }
 
-    /// Version 0.6 ignores the table, so the stored checkpoint may be in an epoch that the table lacks.
+    /// Version 0.6 ignores the table, so the stored checkpoint may be in a later epoch.
     pub(super) fn prepare_epochs(&mut self) -> Result<(), StoreError> {
         self.change(|tx| tx.execute_batch(SCHEMA))?;
-        match self.epoch().ok().and_then(|epoch| epoch.parse().ok()) {
-            Some(epoch) => self.enter_epoch(epoch),
-            None => self.load_epochs(),
-        }
+        self.load_epoch()?;
+        let stored = self.epoch().ok().and_then(|epoch| epoch.parse().ok());
+        stored.map_or(Ok(()), |epoch| self.enter_epoch(epoch))
     }
 
-    /// Leaves the current epoch, and also the epochs that `epoch` has replaced: the machine may have been off during those.
-    /// A known epoch changes nothing.
-    ///
-    /// An epoch that names no known predecessor may be the older one, so the list starts again. Otherwise one visit to a
-    /// lost host would make the agent refuse the right controller.
+    /// Neither the current epoch nor a refused one changes anything.
     pub fn enter_epoch(&mut self, epoch: Epoch) -> Result<(), StoreError> {
-        let known = "SELECT EXISTS (SELECT 1 FROM epoch WHERE tag = ?)";
-        let is_known = |tag: u32| self.sql.query_row(known, [tag], |row| row.get::<_, bool>(0));
-        if !is_known(epoch.tag())? {
-            let [grandparent, parent] = epoch.replaced_tags();
-            let is_related = is_known(grandparent)? || is_known(parent)?;
-            self.change(|tx| {
-                if !is_related {
-                    tx.execute("DELETE FROM epoch", [])?;
-                }
-                for tag in epoch.replaced_tags().into_iter().chain([epoch.tag()]) {
-                    tx.execute("INSERT OR IGNORE INTO epoch (tag) VALUES (?)", [tag])?;
-                }
-                let extra = "DELETE FROM epoch WHERE at <= (SELECT max(at) FROM epoch) - ?";
-                tx.execute(extra, [EPOCHS_MAX]).map(drop)
-            })?;
+        if self.load_epoch()? != Some(epoch) && self.left_epochs.replacement_of(epoch).is_none() {
+            let enter = "REPLACE INTO last_epoch VALUES (1, ?, 1)";
+            self.change(|tx| tx.execute(enter, [epoch.to_string()]).map(drop))?;
+            self.load_epoch()?;
         }
-        self.load_epochs()
-    }
-
-    /// Accepts every epoch again, because an administrator has supplied a new token.
-    pub(crate) fn forget_left_epochs(&mut self) -> Result<(), StoreError> {
-        let left = "DELETE FROM epoch WHERE at < (SELECT max(at) FROM epoch)";
-        self.change(|tx| tx.execute(left, []).map(drop))?;
-        self.load_epochs()
-    }
-
-    fn load_epochs(&self) -> Result<(), StoreError> {
-        let left = "SELECT tag FROM epoch WHERE at < (SELECT max(at) FROM epoch) ORDER BY at";
-        let mut query = self.sql.prepare(left)?;
-        let tags = query.query_map([], |row| row.get(0))?.collect::<Result<_, _>>()?;
-        *self.left_epochs.0.lock() = tags;
         Ok(())
+    }
+
+    /// Accepts any next epoch, because an administrator has supplied a new token.
+    pub(crate) fn forget_left_epochs(&mut self) -> Result<(), StoreError> {
+        self.change(|tx| tx.execute("UPDATE last_epoch SET is_enforced = 0", []).map(drop))?;
+        self.load_epoch().map(drop)
+    }
+
+    /// Updates `left_epochs`, and returns the stored epoch.
+    fn load_epoch(&self) -> Result<Option<Epoch>, StoreError> {
+        let query = "SELECT epoch, is_enforced FROM last_epoch";
+        let row = self.sql.query_row(query, [], |row| row.try_into()).optional()?;
+        let (text, is_enforced): (String, bool) = row.unwrap_or_default();
+        let epoch = text.parse().ok();
+        *self.left_epochs.0.lock() = epoch.filter(|_| is_enforced);
+        Ok(epoch)
     }
 }
 
@@ -107,28 +93,34 @@ mod tests {
     #[test]
     fn left_epochs_survive_restarts() {
         use Step::*;
-        // Epoch 1 is restored from 0, and 2 from 1. Epoch 3 is a second restore from 0.
+        // Epoch 1 is restored from 0, and 2 from 1 with a clock that is behind. Epochs 3 and 4 are later restores from 0,
+        // at one time. Version 0.6 has restored epoch 5.
         let first = Epoch(std::array::from_fn(|at| at as u8));
-        let second = first.successor([21; 8]);
-        let epochs = [first, second, second.successor([22; 8]), first.successor([23; 8])];
+        let second = first.successor([21; 4], 1_000);
+        let [third, fourth] = [23, 24].map(|random| first.successor([random; 4], 2_000));
+        let epochs = [first, second, second.successor([22; 4], 0), third, fourth, Epoch([25; 16])];
         let at = |n: usize| Checkpoint { epoch: epochs[n], seq: Seq(1) };
         for (case, steps, expected) in [
             ("no restore", vec![Map(0), Map(0)], vec![]),
-            ("restores in a row", vec![Map(0), Map(1), Map(2), Map(3)], vec![0, 1, 2]),
+            ("restores in a row", vec![Map(0), Map(1), Map(2), Map(3)], vec![0, 1, 2, 4]),
             ("off during a restore", vec![Map(0), Map(2)], vec![0, 1]),
+            ("off during an abandoned restore", vec![Map(0), Map(3), Map(1)], vec![0, 1, 2, 4]),
             ("enrolled after two restores", vec![Map(2)], vec![0, 1]),
-            ("disabled between restores", vec![Map(1), Disabled, Map(3)], vec![0, 1]),
-            ("an upgraded machine", vec![OldMap(1), Disabled, Map(3)], vec![0, 1]),
-            ("an upgraded vrouter", vec![OldList(1), Map(3)], vec![0, 1]),
-            ("a restore during a rollback", vec![Map(1), OldMap(3)], vec![0, 1]),
-            ("the gateway list lags", vec![OldList(1), Map(3), Disabled], vec![0, 1]),
+            ("disabled after a restore", vec![Map(1), Disabled], vec![0]),
+            ("disabled between restores", vec![Map(1), Disabled, Map(2)], vec![0, 1]),
+            ("an upgraded machine", vec![OldMap(2), Disabled], vec![0, 1]),
+            ("an upgraded vrouter", vec![OldList(2)], vec![0, 1]),
+            ("a restore during a rollback", vec![Map(1), OldMap(2)], vec![0, 1]),
+            ("the gateway list lags", vec![OldList(1), Map(2), Disabled], vec![0, 1]),
+            ("a restore by 0.6", vec![Map(3), Map(5)], vec![]),
             ("a new token", vec![Map(0), Map(1), Token], vec![]),
             ("back with a new token", vec![Map(0), Map(1), Token, Map(0)], vec![]),
             ("and forth", vec![Map(0), Map(1), Token, Map(0), Map(1)], vec![0]),
         ] {
             let dir = tempfile::tempdir().unwrap();
-            let left =
-                |left: LeftEpochs| Vec::from_iter((0..4).filter(|n| left.contains(epochs[*n])));
+            let left = |left: LeftEpochs| {
+                Vec::from_iter((0..6).filter(|n| left.replacement_of(epochs[*n]).is_some()))
+            };
             for step in steps {
                 let mut store = Store::open_vrouter(dir.path()).unwrap();
                 match step {

@@ -758,7 +758,8 @@ mod tests {
 
     #[test]
     fn frames_of_a_left_epoch_have_no_effect() {
-        let left = crate::store::LeftEpochs::new(vec![cp(1).epoch.tag()]);
+        let restored = cp(1).epoch.successor([7; 4], 99);
+        let left = crate::store::LeftEpochs::before(Some(restored));
         let (controller, checkpoint) =
             (follow_new().0.controller.refusing(left), || cp(9).to_string());
         for frame in [
@@ -770,12 +771,12 @@ mod tests {
             let frame = SyncFrame { frame: Some(frame) };
             let ended = handle_frame((&controller, &url()), &mut session, frame, &fake).unwrap();
             let Some(StreamEnd::Broken { error, .. }) = ended else { panic!("{ended:?}") };
-            assert!(error.contains(&format!("cvlan-api reclaim {EPOCH}")), "{error}");
+            assert!(error.contains(&format!("cvlan-api reclaim {EPOCH}@99`")), "{error}");
             assert_eq!(*fake.taken.borrow(), []);
         }
         let status = || controller.with_epoch_refusal("timeout".to_owned());
         assert!(status().starts_with("timeout; earlier: refusing"), "{}", status());
-        controller.check_epoch(&url(), cp(1).epoch.successor([7; 8])).unwrap();
+        controller.check_epoch(&url(), cp(1).epoch.successor([8; 4], 100)).unwrap();
         assert_eq!(status(), "timeout");
     }
 

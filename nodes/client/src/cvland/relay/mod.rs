@@ -17,7 +17,7 @@ mod selector;
 mod udp_relays;
 
 use bytes::{Bytes, BytesMut};
-use cvlan_base::id::NodeId;
+use cvlan_base::id::{Epoch, NodeId};
 use cvlan_base::net::relay::{
     DISCO_QUERY, Frame, KEEPALIVE_INTERVAL_MS, PACKET_MAX, PATH, PROTOCOL, UDP_QUERY, compute_proof,
 };
@@ -68,8 +68,8 @@ pub struct Relays {
     pub ca_pin: [u8; 32],
     /// URLs of agent listeners, in the hashed order that all machines of the CVLAN share.
     pub urls: Vec<String>,
-    /// A relay in one of these epochs has no link to the relays of the peers.
-    pub left_epochs: Vec<u32>,
+    /// A relay in an epoch that this one replaces has no link to the relays of the peers.
+    pub epoch: Option<Epoch>,
 }
 
 /// Maintains the relay connection.
@@ -263,7 +263,7 @@ impl Dialler {
         );
         let node = NodeId(relays.node_id);
         Some(Self {
-            client: client.ok()?.refusing(LeftEpochs::new(relays.left_epochs.clone())),
+            client: client.ok()?.refusing(LeftEpochs::before(relays.epoch)),
             ca_pin: relays.ca_pin,
             urls,
             node,

@@ -11,6 +11,7 @@ use cvlan_core::Rules;
 use cvlan_core::id::Epoch;
 use cvlan_raft::{Forced, OpenError, force_new_cluster};
 use openraft_rt_tokio::TokioRuntime;
+use std::str::FromStr;
 
 /// The requested action.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,7 +19,27 @@ pub enum Force {
     /// Only explain the consequences.
     DryRun,
     /// Form a new cluster, if the log has this epoch.
-    Apply(Epoch),
+    Apply(LeftEpoch),
+}
+
+/// `EPOCH`, or `EPOCH@TIME` from an agent's refusal.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LeftEpoch {
+    pub epoch: Epoch,
+    /// The time of the epoch that the agent follows. The new epoch is later, whichever clock was wrong.
+    pub left_ms: u64,
+}
+
+impl FromStr for LeftEpoch {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let (epoch, time) = text.split_once('@').unwrap_or((text, "0"));
+        let left_ms = time.parse().ok().filter(|ms| *ms < Epoch::TIME_MAX_MS / 2);
+        let parsed = epoch.parse().ok().zip(left_ms);
+        let (epoch, left_ms) = parsed.ok_or("copy EPOCH@TIME from a machine's refusal")?;
+        Ok(Self { epoch, left_ms })
+    }
 }
 
 /// Why a new cluster was not forced.
@@ -70,19 +91,19 @@ pub async fn force(action: Force, opening: &PreparedMember) -> Result<(), ForceE
     if opening.cluster_keys.get().is_none() {
         return Err(ForceError::NoKeys);
     }
-    let from = match action {
-        Force::DryRun => None,
-        Force::Apply(epoch) => Some(epoch),
+    let (from, left_ms) = match action {
+        Force::DryRun => (None, 0),
+        Force::Apply(left) => (Some(left.epoch), left.left_ms),
     };
-    let to = identity.epoch.successor(bytes());
+    let to = identity.epoch.successor(bytes(), now_ms().max(left_ms + 1));
     let found = force_new_cluster::<Rules, TokioRuntime>(raft, from, to).await?;
     let others = others(&found, raft.member);
-    let current_epoch = match action {
-        Force::Apply(epoch) if identity.left == Some(epoch) && identity.epoch == found.epoch => {
+    let current_epoch = match from {
+        Some(epoch) if identity.left == Some(epoch) && identity.epoch == found.epoch => {
             tracing::warn!("--force-new-cluster={epoch} has already been applied; remove the flag");
             return Ok(());
         }
-        Force::Apply(_) if found.done => {
+        Some(_) if found.done => {
             let (seq, left) = (found.seq.0, found.epoch);
             tracing::warn!(member = raft.member, seq, %left, epoch = %to, removed = others, "FORCED A NEW CLUSTER: this is now the only member, and no other can rejoin");
             to
@@ -91,10 +112,10 @@ pub async fn force(action: Force, opening: &PreparedMember) -> Result<(), ForceE
             tracing::warn!(epoch = %found.epoch, "this is already the only cluster member; --force-new-cluster has no effect without this epoch as its value");
             found.epoch
         }
-        Force::DryRun => {
+        None => {
             return Err(ForceError::Rejected(describe_consequences(&found, raft.member, &others)));
         }
-        Force::Apply(epoch) if identity.epoch != epoch => {
+        Some(epoch) if identity.epoch != epoch => {
             return Err(ForceError::Rejected(format!(
                 "--force-new-cluster={epoch} is for another log; this log has epoch {}. Omit the \
                  value to see what would happen to this log",
@@ -102,7 +123,7 @@ pub async fn force(action: Force, opening: &PreparedMember) -> Result<(), ForceE
             )));
         }
         // An earlier run exited after changing the log, but before updating keys/.
-        Force::Apply(_) => found.epoch,
+        Some(_) => found.epoch,
     };
     if identity.epoch != current_epoch {
         keys.restored_write(now_ms())?;

@@ -196,7 +196,7 @@ async fn build_data_dir(
     let secrets = Secrets::load(&keys, &ca)
         .map_err(|e| mismatch(&e))?
         .ok_or_else(|| missing_key_file(keys_dir, "cluster"))?;
-    let epoch = chain.report.epoch.successor(bytes());
+    let epoch = chain.report.epoch.successor(bytes(), now_ms());
     let mut options = Options::<Rules>::single(LogStore::open(store, dir)?);
     options.member = member;
     let backup = &chain.report;
