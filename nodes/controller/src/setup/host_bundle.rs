@@ -172,8 +172,8 @@ impl SavedHost {
             _ => local.await_gateways(None),
         });
         started.context(
-            "the controller is running, but its gateway is not (hint: the lost host's name must \
-             resolve to this host; `vrouterctl status` shows the gateway)",
+            "the controller is running, but its gateway is not (hint: the lost host's name, or its \
+             proxy, must lead to this host; the gateway keeps trying, and `vrouterctl status` shows it)",
         )
     }
 }
