@@ -233,6 +233,26 @@ fn a_copy_restores_the_settings_and_keys_of_a_new_disk() {
 }
 
 #[test]
+fn a_copy_restores_the_settings_of_a_new_disk_after_the_clock_was_set_back() {
+    let mut host = Host::start();
+    // The controller has once written a bundle in 2096.
+    host.sh("printf 4000000000000 >data/backup-number");
+    host.restart_with("--history-days=400");
+    host.await_backup();
+    host.controller.kill();
+    host.sh("ls backups/*/4000*.keys.age && mv backups copy");
+    host.controller.more.pop();
+    host.controller.more.push("--history-days=500".to_owned());
+    host.controller.start_again();
+    host.await_backup();
+    host.controller.kill();
+
+    host.sh("cp -r backups/. copy && rm -r backups && mv copy backups");
+    host.replace("");
+    host.sh("grep 'history.days: 500' data/settings.yaml");
+}
+
+#[test]
 fn a_copy_restores_the_history_after_a_revert_unless_its_times_disagree() {
     let mut host = Host::start();
     host.controller.kill();

@@ -42,7 +42,7 @@ run_case() { # NAME RELEASE
   local title="$1 from $2"
   local directory=$work/$1-$2
   local status=0
-  run_script "$here/cases/$1.sh" "$directory" $((3 * WAIT_TIMEOUT)) FROM="$2" RELEASES="$work/releases" VPP_BIN="$vpp" || status=$?
+  run_script "$here/cases/$1.sh" "$directory" $((3 * WAIT_TIMEOUT)) FROM="$2" RELEASES="$work/releases" VPP_BIN="$vpp" SEED="${SEED:-1}" || status=$?
   case $status in
     0) echo "passed: $title" ;;
     77) skip "upgrade case $title: $(tail -n 1 "$directory/output")" ;;

@@ -1,13 +1,14 @@
 # shellcheck shell=bash
 # One `rsync -a` copy follows the backup directory through a seeded sequence of mishaps, before and after the upgrade.
-# After each, the copy restores the newest events, keys and settings. It may refuse only if `may_refuse` is set.
+# After each, the copy restores the newest events, keys and settings. It may refuse only with the text in
+# `may_refuse`, and one of the listed choices must then restore them.
 # From: 0.6.0
-RANDOM=1
+RANDOM=$SEED
 use_movable_clock
 CVLAN_BACKUP_RECIPIENT=$(cvlan-api recovery-key key --no-service)
 export CVLAN_BACKUP_RECIPIENT CVLAN_BACKUP_DIR=$HOME/backups CVLAN_BACKUP_EVENTS_EVERY=1 CVLAN_HISTORY_DAYS=100
 create_network
-steps=0 skew=0 may_refuse='' edits_first=''
+steps=0 skew=0 may_refuse='' edits_first='' is_upgraded=''
 
 restart() { start_controller 1; eventually log_in_as_admin; }
 change() { cvlanctl tenant create "t$((++steps))"; }
@@ -19,27 +20,48 @@ restore() { "$RELEASES/new/cvlan-api" restore --from copy --recovery-key key "$@
 restore_on_time() { LD_PRELOAD=/run/clock/clock.so restore "$@"; }
 events() { "$RELEASES/new/cvlan-api" log events --data-dir "$1"; }
 
+restores_newest() { # [FLAG…]
+  local count
+  rm -rf restored
+  restore_on_time --data-dir restored "$@" >report 2>&1 || return
+  count=$(sed -n 's/^last event *\([0-9]*\).*/\1/p' report)
+  events restored >restored.events
+  events data-1 >own.events
+  grep -q "t$steps\b" restored.events && cmp <(head -n "$count" restored.events) <(head -n "$count" own.events) &&
+    cmp restored/keys/cluster data-1/keys/cluster && grep -q "history.days: $CVLAN_HISTORY_DAYS$" restored/settings.yaml
+}
+choose_history() {
+  local choice choices
+  mapfile -t choices < <(grep -oP -- '--history \K\w+' refusal)
+  for choice in "${choices[@]}"; do restores_newest --history "$choice" && return; done
+  return 1
+}
+# Moves the first of the listed bundles away, until the directory itself has it.
+choose_bundle() {
+  local first
+  cp -a copy whole
+  while first=$(grep -oP 'is current: \S*/copy/\K\S+' refusal) && [ ! -e "backups/$first" ]; do
+    rm "copy/$first"
+    restore_on_time --check --data-dir unused >refusal 2>&1 || true
+  done
+  restores_newest --accept-loss
+  rm -r copy
+  mv whole copy
+}
+
 check_copy() {
-  local checked=0 restored=0 wrong=$skew count
+  local wrong=$skew
   copy
   set_skew 0
-  rm -rf restored
-  restore_on_time --check --data-dir restored >refusal 2>&1 || checked=$?
-  restore_on_time --data-dir restored || restored=$?
-  set_skew "$wrong"
-  [ $checked = $restored ] || fail "--check ends with $checked, but the restore with $restored"
-  if [ $restored = 0 ]; then
-    count=$(sed -n 's/^last event *\([0-9]*\).*/\1/p' refusal)
-    events restored >restored.events
-    events data-1 >own.events
-    grep -q "t$steps\b" restored.events
-    cmp <(head -n "$count" restored.events) <(head -n "$count" own.events)
-    cmp restored/keys/cluster data-1/keys/cluster
-    grep -q "history.days: $CVLAN_HISTORY_DAYS$" restored/settings.yaml
+  if restore_on_time --check --data-dir unused >refusal 2>&1; then
+    restores_newest || fail "the copy restores outdated files: $(cat report)"
   else
     [ -n "$may_refuse" ] || fail "$(cat refusal)"
-    grep -E 'several histories|may be older|may belong' refusal
+    grep "$may_refuse" refusal || fail "$(cat refusal)"
+    refuses "$may_refuse" restore_on_time --data-dir unused
+    if [ -n "$is_upgraded" ]; then choose_history; else choose_bundle; fi
   fi
+  set_skew "$wrong"
   restart
 }
 
@@ -47,6 +69,8 @@ rotation() { cvlanctl cluster key replace --yes; eventually log_in_as_admin; cha
 new_disk() { stop controller-1; rm -r backups data-1/backup-marker; ((CVLAN_HISTORY_DAYS++)); restart; change; }
 revert() { # [DAYS by which the clock is off before the revert] [and after it]
   local days=$CVLAN_HISTORY_DAYS
+  # The bundles of 0.6 do not show to which history they belong.
+  [ -n "$is_upgraded" ] || may_refuse='nothing proves'
   # This event shows that the newest keys are from before the snapshot.
   change
   eventually is_saved
@@ -89,11 +113,11 @@ run_shuffled() { # STEP…
 
 restart
 run_shuffled rotation new_disk revert
-# The files of 0.6 do not show whether a setting was changed before or after a snapshot, unless an event lies between.
 edits_first=1
-may_refuse=1 run_shuffled revert
+run_shuffled revert
 [ -n "$(find backups -name '*.marker')" ]
 use new
+is_upgraded=1 may_refuse=''
 restart
 eventually is_saved
 [ -z "$(find backups -name '*.marker')" ]
@@ -102,7 +126,7 @@ run_shuffled rotation new_disk revert new_epoch
 # The first day's certificates stay valid if a later clock is behind.
 pass_days 2
 restart
-may_refuse=1
+may_refuse='several histories'
 run_shuffled 'revert 1 0' 'revert 0 -1'
 
 # Three controllers share the directory. The leader fails, and is removed before a key rotation.

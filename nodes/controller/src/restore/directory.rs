@@ -1,7 +1,7 @@
 //! Finds and verifies the files that a restore takes from a backup directory.
 
-use super::file_times::sort_bundles;
-use super::history::Histories;
+use super::bundles_0_6;
+use super::history::{Histories, History};
 use age::x25519::Identity;
 use anyhow::{Context, bail, ensure};
 use cvlan_admin::service::delivery::backup_dir::bundle::{BundleAuthor, KEYS_DIR, SecretBundle};
@@ -89,8 +89,8 @@ impl BackupDirectory {
             files.increments.retain(|file| histories.has_file(file));
             for bundles in [&mut files.keys, &mut files.hosts] {
                 bundles.retain(|file| histories.has_bundle(file));
-                let doubt = sort_bundles(bundles)
-                    .or_else(|| histories.doubt_about(bundles, &files.increments));
+                bundles.sort_by_key(|file| (file.seq, file.number));
+                let doubt = bundles_0_6::find_newest(bundles, histories, &files.increments);
                 self.doubts.extend(bundles.last().map(|it| it.path.clone()).zip(doubt));
             }
         }
@@ -104,16 +104,16 @@ impl BackupDirectory {
     ) -> anyhow::Result<()> {
         let Some(histories) = self.histories.get(&writer.epoch) else { return Ok(()) };
         let chosen = &histories.chosen;
-        let rivals: String = histories.rivals.iter().map(|it| format!(", or {it}")).collect();
-        if let Some(wanted) = wanted.filter(|root| *root != histories.root()) {
+        let rivals: String = histories.rivals().map(|it| format!(", or {it}")).collect();
+        if let Some(wanted) = wanted.filter(|root| *root != chosen.root) {
             bail!("{writer} has no history {wanted} (hint: pass {chosen}{rivals})");
         }
         ensure!(
-            histories.is_certain,
+            wanted.is_some() || histories.rivals().all(|rival| chosen.replaces(rival)),
             "the directory has several histories, as after a revert to a snapshot, and their times do \
              not show which is the last; pass {chosen}{rivals}"
         );
-        for rival in &histories.rivals {
+        for rival in histories.rivals() {
             eprintln!(
                 "cvlan-api: warning: the directory also has another history, which is ignored: {rival}"
             );
@@ -170,8 +170,8 @@ impl BackupDirectory {
         // A replaced epoch that has the newest event also kept running.
         let restorable = self.writers.iter().filter(|(_, files)| !files.fulls.is_empty());
         let ends = restorable.filter_map(|(writer, _)| {
-            let (time_ms, file) = self.histories.get(&writer.epoch)?.end();
-            Some((time_ms, file.last, &writer.epoch, &file.path))
+            let History { time_ms, tip, .. } = &self.histories.get(&writer.epoch)?.chosen;
+            Some((time_ms, tip.last, &writer.epoch, &tip.path))
         });
         let (.., newest_epoch, newest) =
             ends.max().context("the directory has no intact full backup")?;
@@ -189,8 +189,8 @@ impl BackupDirectory {
 
     /// The option that selects this controller, and what it restores.
     pub fn describe(&self, writer: &BackupWriter) -> String {
-        let (time_ms, last) = (self.histories.get(&writer.epoch).map(Histories::end))
-            .map_or((0, 0), |(time_ms, file)| (time_ms, file.last));
+        let chosen = self.histories.get(&writer.epoch).map(|it| &it.chosen);
+        let (time_ms, last) = chosen.map_or((0, 0), |it| (it.time_ms, it.tip.last));
         format!(
             "--from {} (member {}, up to event {last}, at {})",
             writer.subdirectory(&self.path).display(),
@@ -306,7 +306,7 @@ impl BackupDirectory {
         let (older, newer) = bundles.split_at(current);
         for file in newer.iter().chain(older.iter().rev()) {
             if let Some(doubt) = self.doubts.get(&file.path) {
-                let hint = "move the file away if it is outdated, or use it with --accept-loss";
+                let hint = "move the outdated files away, or use the first with --accept-loss";
                 self.permit_loss(doubt, hint)?;
             }
             match self.decrypt(file, author) {

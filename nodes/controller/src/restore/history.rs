@@ -1,12 +1,10 @@
 //! Separates the histories of one epoch.
 //!
 //! A copy of a backup directory keeps every file that the directory ever had. After a controller is reverted to a
-//! snapshot, the copy has two continuations of the same events. Merkle roots show which files belong together. Only
-//! clocks show which continuation is the later one, so every time that the files have must agree on that.
+//! snapshot, the copy has two continuations of the same events. No clock is needed to tell which files belong together:
+//! Merkle roots link the events, and each file of events names the bundles that were current. Only clocks show which history
+//! is the later one, so a restore stops unless one began after the other had ended.
 
-use super::file_times::{
-    has_own_time, is_clearly_after, is_written_after, modified_ms, written_ms,
-};
 use cvlan_admin::service::delivery::backup_dir::layout::{
     BundleFile, EventFile, RootPrefix, WriterFiles,
 };
@@ -15,123 +13,134 @@ use cvlan_core::machine::CLOCK_SKEW_MAX_MS;
 use cvlan_core::rules::timestamp_ms;
 use cvlan_proto::Message;
 use cvlan_proto::v1::backup_record::Kind;
-use cvlan_proto::v1::{BackupEntry, Event};
+use cvlan_proto::v1::{BackupEntry, BackupHeader, Event};
 use cvlan_runtime::base::clock::{now_ms, rfc3339};
 use cvlan_runtime::cluster::backup_file::{read_head, skim};
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::ops::ControlFlow;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::time::UNIX_EPOCH;
+
+/// Some copies keep modification times only in whole seconds.
+pub const FILE_TIME_RESOLUTION_MS: u64 = 1_000;
+/// How long a copy may take to list a directory.
+const LISTING_MAX_MS: u64 = 60_000;
 
 /// A file, and the log at its last event.
-#[derive(Clone)]
-struct FileEnd {
-    file: EventFile,
+struct FileEnd<'a> {
+    file: &'a EventFile,
     root: RootPrefix,
-    time_ms: u64,
+    header: BackupHeader,
 }
 
-/// A log entry.
-struct Step {
-    /// Of the events before the entry.
-    root: RootPrefix,
-    time_ms: u64,
-}
-
-/// The events that lead to one file without a gap.
+/// The events and bundles that lead to one file without a gap.
 pub struct History {
-    tip: FileEnd,
-    /// By the number of events before each entry.
-    steps: BTreeMap<u64, Step>,
+    pub tip: EventFile,
+    pub root: RootPrefix,
+    /// The time of the last event.
+    pub time_ms: u64,
+    /// That time, or the time of a later bundle that the chosen history lacks.
+    ended_ms: u64,
+    /// By a number of events: their root, and the time of the next entry.
+    steps: BTreeMap<u64, (RootPrefix, u64)>,
+    /// By a writer's subdirectory: the last event that the writer has saved, and the bundles that this file names.
+    named: BTreeMap<PathBuf, (u64, Vec<String>)>,
 }
 
 impl History {
     /// `ends` is in descending order.
-    fn leading_to(tip: &FileEnd, ends: &[FileEnd]) -> Self {
-        let mut history = Self { tip: tip.clone(), steps: BTreeMap::new() };
-        for end in ends {
-            let is_needed = history.includes(end) && end.file.first <= history.start();
-            if let Some(steps) = is_needed.then(|| read_steps(&end.file)).flatten() {
-                history.steps.extend(steps);
-                if end.file.first == 1 {
-                    break;
-                }
+    fn leading_to(end: &FileEnd, ends: &[FileEnd]) -> Self {
+        let (tip, root, time_ms) = (end.file.clone(), end.root, end.header.time_ms);
+        let (steps, named) = (BTreeMap::from([(tip.last, (root, time_ms))]), BTreeMap::new());
+        let mut history = Self { tip, root, time_ms, ended_ms: time_ms, steps, named };
+        let mut has_full = false;
+        for FileEnd { file, root, header } in ends {
+            if !history.passes(file.last, *root) {
+                continue;
             }
+            let is_needed = !has_full && file.first <= history.start();
+            if let Some(steps) = is_needed.then(|| read_steps(file)).flatten() {
+                history.steps.extend(steps);
+                has_full = file.first == 1;
+            }
+            history.named.entry(file.subdirectory()).or_insert((file.last, header.bundles.clone()));
         }
         history
     }
 
     /// The number of events before the first known entry.
-    fn start(&self) -> u64 {
-        self.steps.first_key_value().map_or(self.tip.file.last, |(seq, _)| *seq)
-    }
-
-    fn root_at(&self, seq: u64) -> Option<RootPrefix> {
-        let step = self.steps.get(&seq).map(|step| step.root);
-        step.or((seq == self.tip.file.last).then_some(self.tip.root))
+    pub fn start(&self) -> u64 {
+        self.steps.keys().next().copied().unwrap_or_default()
     }
 
     /// The time of event `seq`, or of the last event if the history is shorter.
-    fn time_of(&self, seq: u64) -> Option<u64> {
-        self.steps.range(..seq).next_back().map(|(_, step)| step.time_ms)
+    pub fn time_of(&self, seq: u64) -> Option<u64> {
+        self.steps.range(..seq).next_back().map(|(_, (_, time_ms))| *time_ms)
     }
 
-    fn includes(&self, end: &FileEnd) -> bool {
-        self.root_at(end.file.last) == Some(end.root)
+    fn passes(&self, seq: u64, root: RootPrefix) -> bool {
+        self.steps.get(&seq).is_some_and(|step| step.0 == root)
+    }
+
+    /// Returns true if the bundle was written at an event of this history, and either up to the named bundle or after
+    /// the file that names it. That order also covers the events that a trim of the log has removed.
+    fn has_bundle(&self, bundle: &BundleFile) -> bool {
+        let BundleFile { seq, number, root, .. } = *bundle;
+        let named = bundle.path.parent().and_then(|dir| self.named.get(dir));
+        let is_in_order = named.is_none_or(|(last, names)| {
+            names.iter().filter_map(|name| bundle.parse_version(name)).all(|named| {
+                seq <= named.seq && number <= named.number
+                    || seq >= *last && (number > named.number || root.is_some())
+            })
+        });
+        let has_root = seq < self.start() || root.is_none_or(|root| self.passes(seq, root));
+        seq <= self.tip.last && has_root && is_in_order
     }
 
     /// The last event that both are known to share.
-    fn fork_from(&self, other: &Self) -> Option<u64> {
-        let mut steps = other.steps.iter().rev();
-        steps.find(|(seq, step)| self.root_at(**seq) == Some(step.root)).map(|(seq, _)| *seq)
+    pub fn fork_from(&self, other: &Self) -> Option<u64> {
+        other.steps.iter().rfind(|(seq, step)| self.passes(**seq, step.0)).map(|(seq, _)| *seq)
     }
 
-    /// Returns true if this history certainly began after `other` had ended.
-    fn replaces(&self, other: &Self) -> bool {
+    /// Returns true if this history began after `other` had ended, and nothing points to a wrong clock.
+    pub fn replaces(&self, other: &Self) -> bool {
         let fork = self.fork_from(other);
         let first_own = fork.map_or(other.start().max(self.start() + 1), |seq| seq + 1);
         // The log's time stands still while the clock is behind it.
-        let fork_ms = fork.and_then(|seq| self.time_of(seq));
-        let ended_ms = Some(other.tip.time_ms);
-        other.start() <= self.tip.file.last
-            && !self.includes(&other.tip)
-            && fork_ms < ended_ms
-            && ended_ms < self.time_of(first_own)
-            && self.tip.time_ms <= now_ms() + CLOCK_SKEW_MAX_MS
-            && is_written_after(&self.tip.file.path, &other.tip.file.path)
+        let fork_ms = fork.filter(|seq| *seq < other.tip.last).and_then(|seq| self.time_of(seq));
+        let (own, others) = (&self.tip.path, &other.tip.path);
+        other.start() <= self.tip.last
+            && Some(other.ended_ms) < self.time_of(first_own)
+            && fork_ms < Some(other.time_ms)
+            && self.ended_ms <= now_ms() + CLOCK_SKEW_MAX_MS
+            && modified_ms(others) <= modified_ms(own) + FILE_TIME_RESOLUTION_MS
+            // `rsync -a` gives a directory the time of its source. The source no longer had a younger file.
+            && modified_ms(own) <= own.parent().map_or(0, modified_ms) + LISTING_MAX_MS
     }
 }
 
 impl fmt::Display for History {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let FileEnd { file, root, time_ms } = &self.tip;
-        write!(f, "--history {root} (up to event {}, at {})", file.last, rfc3339(*time_ms))
+        let Self { root, tip, ended_ms, .. } = self;
+        write!(f, "--history {root} (up to event {}, at {})", tip.last, rfc3339(*ended_ms))
     }
 }
 
-/// The bundle of keys that was written last, unless version 0.6 wrote it.
-fn last_bundle(files: &WriterFiles) -> Option<&BundleFile> {
-    files.keys.iter().max_by_key(|it| it.number).filter(|it| it.root.is_some())
-}
-
-/// Returns true if the controller had saved later events before it wrote the bundle, so it was reverted between.
-fn is_behind(bundle: &BundleFile, files: &WriterFiles, ends: &[FileEnd]) -> bool {
-    let mut later = files.events().filter(|it| it.last > bundle.seq).peekable();
-    let is_overtaken = files.keys.iter().any(|it| it.seq > bundle.seq)
-        && ends.iter().all(|it| it.time_ms < bundle.number);
-    later.peek().is_some()
-        && (is_overtaken
-            || has_own_time(bundle) && later.all(|it| is_clearly_after(&bundle.path, &it.path)))
+/// Returns 0 if the time is unknown.
+pub fn modified_ms(path: &Path) -> u64 {
+    let time = path.metadata().and_then(|file| file.modified()).unwrap_or(UNIX_EPOCH);
+    time.duration_since(UNIX_EPOCH).map_or(0, |age| age.as_millis() as u64)
 }
 
 /// Returns `None` if the file is damaged.
-fn read_steps(file: &EventFile) -> Option<Vec<(u64, Step)>> {
+fn read_steps(file: &EventFile) -> Option<Vec<(u64, (RootPrefix, u64))>> {
     let step_of = |entry: BackupEntry| {
         let entry = entry_decode(&entry.frame).ok()?;
         let time_ms = timestamp_ms(&Event::decode(entry.events.last()?.clone()).ok()?.time?);
         let root = RootPrefix::of(entry.prev_root.as_slice().try_into().ok()?);
-        Some((entry.first_seq.checked_sub(1)?, Step { root, time_ms }))
+        Some((entry.first_seq.checked_sub(1)?, (root, time_ms)))
     };
     let mut steps = Vec::new();
     let is_complete = skim(&file.path, |record| {
@@ -143,14 +152,12 @@ fn read_steps(file: &EventFile) -> Option<Vec<(u64, Step)>> {
     is_complete.ok()?.then_some(steps)
 }
 
-/// The history that a restore takes from an epoch's files, and those that contradict it.
+/// The history that a restore takes from an epoch's files, and the others.
 pub struct Histories {
     pub chosen: History,
-    pub rivals: Vec<History>,
+    pub others: Vec<History>,
     /// The files of the rivals that the chosen history does not share.
-    abandoned: Vec<PathBuf>,
-    /// True if the user has named the history, or if it certainly replaces all rivals.
-    pub is_certain: bool,
+    abandoned: BTreeSet<PathBuf>,
 }
 
 impl Histories {
@@ -159,114 +166,47 @@ impl Histories {
     pub fn of(writers: &[&WriterFiles], wanted: Option<RootPrefix>) -> Option<Self> {
         let files = writers.iter().flat_map(|files| files.events());
         let mut ends = Vec::from_iter(files.filter_map(|file| {
-            let (head, time_ms) = read_head(&file.path).ok()?;
-            Some(FileEnd { file: file.clone(), root: RootPrefix::of(&head.root), time_ms })
+            let (head, header) = read_head(&file.path).ok()?;
+            Some(FileEnd { file, root: RootPrefix::of(&head.root), header })
         }));
-        ends.sort_by_key(|end| (Reverse(end.file.last), end.file.first));
-        let mut rivals = Vec::<History>::new();
-        for end in &ends {
-            if !rivals.iter().any(|history| history.includes(end)) {
-                rivals.push(History::leading_to(end, &ends));
+        ends.sort_by_key(|it| (Reverse(it.file.last), it.file.first));
+        let bundles = || writers.iter().flat_map(|files| files.keys.iter().chain(&files.hosts));
+
+        // A history ends wherever no longer one has a file, or a bundle at that file's last event.
+        let mut others = Vec::<History>::new();
+        for end @ &FileEnd { file, root, .. } in &ends {
+            let mut own = bundles().filter(|it| (it.seq, it.root) == (file.last, Some(root)));
+            if !others.iter().any(|it| it.passes(file.last, root))
+                || own.any(|bundle| !others.iter().any(|it| it.has_bundle(bundle)))
+            {
+                others.push(History::leading_to(end, &ends));
             }
         }
-
-        let last_bundles = writers.iter().filter_map(|files| Some((last_bundle(files)?, *files)));
-        for (bundle, _) in last_bundles.clone().filter(|(it, files)| is_behind(it, files, &ends)) {
-            let is_at =
-                |end: &&FileEnd| end.file.last == bundle.seq && Some(end.root) == bundle.root;
-            let end = ends
-                .iter()
-                .find(is_at)
-                .filter(|end| rivals.iter().all(|it| it.tip.root != end.root));
-            rivals.extend(end.map(|end| History::leading_to(end, &ends)));
+        others.sort_by_key(|it| (Some(it.root) == wanted, it.time_ms, it.tip.last));
+        let chosen = others.pop()?;
+        for other in &mut others {
+            let own = bundles().filter(|it| other.has_bundle(it) && !chosen.has_bundle(it));
+            other.ended_ms = own.filter_map(BundleFile::time_ms).fold(other.ended_ms, u64::max);
         }
-
-        let is_wanted = |history: &History| Some(history.tip.root) == wanted;
-        rivals.sort_by_key(|it| (is_wanted(it), it.tip.time_ms, it.tip.file.last));
-        let chosen = rivals.pop()?;
-        // Files from before a trim of the log or a gap cannot be compared, and stay.
-        rivals
-            .retain(|it| it.tip.file.last >= chosen.start() || it.tip.time_ms > chosen.tip.time_ms);
-        ends.retain(|end| end.file.last >= chosen.start() && !chosen.includes(end));
-        let mut abandoned = Vec::from_iter(ends.into_iter().map(|end| end.file.path));
-        abandoned.sort();
-        // A controller whose clock was corrected after the revert may have logged no event since.
-        let has_run_later = |rival: &History| {
-            last_bundles.clone().any(|(it, _)| {
-                it.number > chosen.tip.time_ms
-                    && rival.root_at(it.seq) == it.root
-                    && chosen.root_at(it.seq) != it.root
-            })
-        };
-        let is_replaced = |rival| chosen.replaces(rival) && !has_run_later(rival);
-        let is_certain = is_wanted(&chosen) || rivals.iter().all(is_replaced);
-        Some(Self { chosen, rivals, abandoned, is_certain })
+        ends.retain(|it| it.file.last >= chosen.start() && !chosen.passes(it.file.last, it.root));
+        let abandoned = ends.iter().map(|it| it.file.path.clone()).collect();
+        Some(Self { chosen, others, abandoned })
     }
 
-    pub fn root(&self) -> RootPrefix {
-        self.chosen.tip.root
-    }
-
-    /// The time of the last event, and a file that has it.
-    pub fn end(&self) -> (u64, &EventFile) {
-        (self.chosen.tip.time_ms, &self.chosen.tip.file)
+    /// The histories that contradict the chosen one. Earlier events from before a trim or a gap cannot be compared.
+    pub fn rivals(&self) -> impl Iterator<Item = &History> {
+        let (start, ended_ms) = (self.chosen.start(), self.chosen.ended_ms);
+        self.others.iter().filter(move |it| it.tip.last >= start || it.ended_ms > ended_ms)
     }
 
     pub fn has_file(&self, file: &EventFile) -> bool {
-        self.abandoned.binary_search(&file.path).is_err()
+        !self.abandoned.contains(&file.path)
     }
 
-    /// A bundle names its root. One of 0.6, or one beyond the last event, belongs to the history that had reached its
-    /// event most recently when it was written.
+    /// A bundle beyond all events stays, because it proves that the copy lacks some.
     pub fn has_bundle(&self, bundle: &BundleFile) -> bool {
-        let chosen = &self.chosen;
-        if bundle.root.is_some() && (chosen.start()..=chosen.tip.file.last).contains(&bundle.seq) {
-            return chosen.root_at(bundle.seq) == bundle.root;
-        }
-        let written_ms = written_ms(bundle);
-        let reached_ms =
-            |history: &History| history.time_of(bundle.seq).filter(|ms| *ms <= written_ms);
-        let is_later =
-            |rival| reached_ms(chosen).is_some() && reached_ms(chosen) >= reached_ms(rival);
-        bundle.seq <= chosen.start()
-            || !self.is_dated(bundle)
-            || self.contesting(bundle).all(is_later)
-    }
-
-    /// Why the newest of the chosen history's `bundles` may belong to a rival after all.
-    pub fn doubt_about(&self, bundles: &[BundleFile], increments: &[EventFile]) -> Option<String> {
-        let (newest, older) = bundles.split_last()?;
-        let is_undated = !self.is_dated(newest) && self.contesting(newest).next().is_some();
-        // After the last shared event, a bundle may be from before or after the snapshot.
-        let is_at_fork =
-            older.last().is_some_and(|it| it.content_digest() != newest.content_digest())
-                && self.rivals.iter().any(|rival| {
-                    written_ms(newest) <= rival.tip.time_ms
-                        && Some(rival.tip.time_ms) < self.chosen.time_of(newest.seq + 1)
-                });
-        // The abandoned increment with its event may have had the same name as this one.
-        let is_overwritten = newest.root.is_none()
-            && self.chosen.time_of(newest.seq) > Some(written_ms(newest))
-            && increments.iter().any(|it| {
-                (it.first..=it.last).contains(&newest.seq)
-                    && is_clearly_after(&it.path, &newest.path)
-            });
-        let path = newest.path.display();
-        (is_undated || is_at_fork || is_overwritten)
-            .then(|| format!("{path} may belong to the abandoned history"))
-    }
-
-    /// A bundle of 0.6 has only its modification time. A copy may have lost that, and a file server has its own clock.
-    fn is_dated(&self, bundle: &BundleFile) -> bool {
-        let tips = || self.rivals.iter().chain([&self.chosen]).map(|it| &it.tip);
-        let latest_ms = tips().map(|tip| tip.time_ms).max();
-        let is_kept = tips().any(|tip| Some(modified_ms(&tip.file.path)) < latest_ms);
-        let is_on_time = |tip: &FileEnd| tip.time_ms <= modified_ms(&tip.file.path);
-        bundle.time_ms().is_some() || is_kept && tips().all(is_on_time)
-    }
-
-    /// The rivals that had left the chosen history before the bundle's event.
-    fn contesting(&self, bundle: &BundleFile) -> impl Iterator<Item = &History> {
-        self.rivals.iter().filter(|rival| self.chosen.fork_from(rival) < Some(bundle.seq))
+        self.chosen.has_bundle(bundle)
+            || bundle.seq > self.chosen.tip.last
+                && !self.others.iter().any(|it| it.has_bundle(bundle))
     }
 }

@@ -1,7 +1,7 @@
 //! `cvlan-api restore`: from a backup directory and its recovery key, or from one file and a copy of keys/.
 
+mod bundles_0_6;
 mod directory;
-mod file_times;
 mod history;
 mod report;
 mod running_cluster;

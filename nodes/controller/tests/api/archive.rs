@@ -186,38 +186,93 @@ async fn history_is_not_trimmed_if_the_export_fails() {
     assert!(!files(&blocked).is_empty());
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_backup_directory_behind_the_trimmed_log_gets_a_full_backup() {
-    let dir = tempfile::tempdir().unwrap();
-    let api = |line: &str| {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_cvlan-api"));
-        let output = command.args(line.split(' ')).current_dir(dir.path()).output().unwrap();
-        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-        String::from_utf8(output.stdout).unwrap()
-    };
+/// Runs a shell command in `dir`, and returns its output. `$API` is the controller's program.
+fn sh(dir: &Path, line: &str) -> Result<String, String> {
+    let mut command = Command::new("sh");
+    command.args(["-ec", line]).env("API", env!("CARGO_BIN_EXE_cvlan-api")).current_dir(dir);
+    let output = command.output().unwrap();
+    let text = |bytes| String::from_utf8(bytes).unwrap();
+    if output.status.success() { Ok(text(output.stdout)) } else { Err(text(output.stderr)) }
+}
+
+/// Adds a continuous backup to `dir`/backups, which saves these `settings`. The recovery key is `dir`/key.
+fn backing_up(dir: &Path, settings: &str, options: Options) -> Options {
+    let recipient = sh(dir, "$API recovery-key key --no-service").unwrap();
     let recovery = Recovery {
-        recipient: api("recovery-key key --no-service").trim().parse().unwrap(),
-        settings: "relay: on".to_owned(),
+        recipient: recipient.trim().parse().unwrap(),
+        settings: settings.to_owned(),
         host_bundle: None,
         interval: Duration::from_millis(200),
     };
-    let with_backup = |data: &Path| Options {
-        backup: Some(Schedule {
-            dir: dir.path().to_owned(),
-            interval: Duration::from_secs(86_400),
-            retain: 2,
-        }),
-        recovery: Some(recovery.clone()),
-        ..without_trims(data, None)
+    let schedule =
+        Schedule { dir: dir.join("backups"), interval: Duration::from_secs(86_400), retain: 2 };
+    Options { backup: Some(schedule), recovery: Some(recovery), ..options }
+}
+
+async fn await_backup(controller: &Controller) -> u64 {
+    until("the backup is complete", async || {
+        let app = controller.running.app();
+        let status = app.copies.backups.status(app.log.head().seq.0);
+        if status.missing_events == 0 { Ok(status.seq) } else { Err(format!("{status:?}")) }
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_copy_of_a_trimmed_log_omits_the_settings_that_a_revert_has_abandoned() {
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    let kept = |data: &Path| backing_up(dir, "relay: on", trimming(data, None));
+    let controller = Controller::with(kept).await;
+    filled(&controller).await;
+    await_backup(&controller).await;
+    let snapshot = |data: &Path| {
+        sh(
+            dir,
+            &format!(
+                "mkdir snapshot; cp -a {} snapshot/data; cp -a backups snapshot",
+                data.display()
+            ),
+        )
+        .unwrap();
+        kept(data)
     };
-    let await_backup = async |controller: &Controller| {
-        until("the backup is complete", async || {
-            let app = controller.running.app();
-            let status = app.copies.backups.status(app.log.head().seq.0);
-            if status.missing_events == 0 { Ok(status.seq) } else { Err(format!("{status:?}")) }
-        })
-        .await
+    let controller = controller.restart_with(snapshot).await;
+    controller.admin().await.post("/tenants", json!({"slug": "abandoned"})).await.expect(201);
+    let abandoned = |data: &Path| backing_up(dir, "relay: off", trimming(data, None));
+    let controller = controller.restart_with(abandoned).await;
+    let abandoned_seq = await_backup(&controller).await;
+
+    let revert = |data: &Path| {
+        let data_dir = data.display();
+        sh(
+            dir,
+            &format!(
+                "mv backups copy; rm -r {data_dir}; mv snapshot/data {data_dir}; mv snapshot/* ."
+            ),
+        )
+        .unwrap();
+        kept(data)
     };
+    let controller = controller.restart_with(revert).await;
+    await_backup(&controller).await;
+    write_until_trimmed(&controller.admin().await, abandoned_seq + 1).await;
+    await_backup(&controller).await;
+    sh(dir, "rm backups/*.cvbackup").unwrap();
+    until("a full backup is written", async || sh(dir, "ls backups/*.cvbackup")).await;
+    await_backup(&controller).await;
+    controller.running.stop().await;
+
+    let restore =
+        "cp -a backups/. copy; $API restore --from copy --recovery-key key --data-dir data";
+    assert!(sh(dir, restore).unwrap().contains("in the snapshot"));
+    assert_eq!(sh(dir, "cat data/settings.yaml").unwrap(), "relay: on");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_directory_behind_the_trimmed_log_gets_a_full_backup() {
+    let dir = tempfile::tempdir().unwrap();
+    let with_backup = |data: &Path| backing_up(dir.path(), "relay: on", without_trims(data, None));
     let controller = Controller::with(with_backup).await;
     await_backup(&controller).await;
     let controller = controller.restart_with(|data| trimming(data, None)).await;
@@ -232,7 +287,8 @@ async fn a_backup_directory_behind_the_trimmed_log_gets_a_full_backup() {
         assert!(metrics.contains(&format!("\ncvlan_backup_{line}")), "{line}");
     }
     controller.running.stop().await;
-    let report = api("restore --from . --recovery-key key --check --data-dir data");
+    let check = "$API restore --from backups --recovery-key key --check --data-dir data";
+    let report = sh(dir.path(), check).unwrap();
     let lines: Vec<String> = report.lines().map(str::to_owned).collect();
     let restored: u64 = cvlan_testkit::announced(&lines, "last event").unwrap().parse().unwrap();
     assert!(restored >= saved && report.contains("in the snapshot"), "{report}");

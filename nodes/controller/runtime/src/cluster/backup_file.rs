@@ -6,7 +6,7 @@ use cvlan_core::log::backup::{BackupFault, BackupReport, Checker, FORMAT, MAGIC,
 use cvlan_core::log::note::{Note, TreeHead, Verifier};
 use cvlan_core::log::records::Splitter;
 use cvlan_proto::v1::backup_record::Kind;
-use cvlan_proto::v1::{BackupEntry, BackupMembers, BackupRecord};
+use cvlan_proto::v1::{BackupEntry, BackupHeader, BackupMembers, BackupRecord};
 use cvlan_raft::{BaseSnapshot, Members, Restored};
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read};
@@ -194,13 +194,13 @@ pub fn skim(path: &Path, mut visit: impl FnMut(Kind) -> ControlFlow<()>) -> io::
     }
 }
 
-/// Reads the tree head of a backup or an increment, and the time of its last event. It verifies neither.
-pub fn read_head(path: &Path) -> io::Result<(TreeHead, u64)> {
+/// Reads the tree head of a backup or an increment, and its header. It verifies neither.
+pub fn read_head(path: &Path) -> io::Result<(TreeHead, BackupHeader)> {
     let mut head = None;
     skim(path, |record| {
         if let Kind::Header(header) = record {
             let note = Note::parse(header.note.as_bytes());
-            head = note.and_then(|it| TreeHead::parse(it.text())).ok().zip(Some(header.time_ms));
+            head = note.and_then(|it| TreeHead::parse(it.text())).ok().zip(Some(header));
         }
         ControlFlow::Break(())
     })?;

@@ -35,7 +35,11 @@ export interface BackupHeader {
   /** Time of the last event, milliseconds since 1970 (UTC). */
   timeMs: string;
   /** The base state, present if earlier events were trimmed. */
-  base?: BackupBase | undefined;
+  base?:
+    | BackupBase
+    | undefined;
+  /** In a backup directory: the names of the member's current .age files. */
+  bundles: string[];
 }
 
 /**

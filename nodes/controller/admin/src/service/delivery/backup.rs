@@ -29,7 +29,7 @@ const STATE_CHUNK_SIZE: usize = 256 << 10;
 pub struct Backup {
     app: Arc<App>,
     /// The header, which is sent first.
-    begin: Option<Vec<u8>>,
+    header: Option<BackupHeader>,
     /// The unsent remainder of the base snapshot.
     state: Bytes,
     next: u64,
@@ -93,11 +93,15 @@ impl Backup {
             version: version::get().to_owned(),
             time_ms: head.time_ms,
             base: base.as_ref().map(base_to_proto),
+            bundles: Vec::new(),
         };
         let state = base.map(|base| base.packed).unwrap_or_default();
-        let mut begin = [MAGIC.as_slice(), &[FORMAT]].concat();
-        write_record(&record(Kind::Header(header)), &mut begin);
-        Ok(Self { app, begin: Some(begin), state, next, to, entries: 0, reading, signed: valid })
+        Ok(Self { app, header: Some(header), state, next, to, entries: 0, reading, signed: valid })
+    }
+
+    /// Names the bundles that belong to these events.
+    pub fn with_bundles(self, bundles: Vec<String>) -> Self {
+        Self { header: self.header.map(|header| BackupHeader { bundles, ..header }), ..self }
     }
 
     /// The backup's last event.
@@ -107,7 +111,9 @@ impl Backup {
 
     /// Returns the next chunk, or `None` after the last.
     pub async fn chunk(&mut self) -> Result<Option<Bytes>, Problem> {
-        if let Some(begin) = self.begin.take() {
+        if let Some(header) = self.header.take() {
+            let mut begin = [MAGIC.as_slice(), &[FORMAT]].concat();
+            write_record(&record(Kind::Header(header)), &mut begin);
             return Ok(Some(begin.into()));
         }
         let mut out = Vec::new();

@@ -23,7 +23,7 @@ use cvlan_runtime::base::clock::now_ms;
 use cvlan_runtime::base::problem::Problem;
 use cvlan_runtime::cluster::backup_file::read_head;
 use cvlan_runtime::cluster::tree_head_signer;
-use cvlan_runtime::security::key_files::BOOTSTRAP;
+use cvlan_runtime::security::key_files::{BOOTSTRAP, file_write};
 use cvlan_runtime::service::App;
 use cvlan_runtime::service::app::backups::BackupState;
 use std::path::{Path, PathBuf};
@@ -40,6 +40,8 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 const SHUTDOWN_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The host's timer confirms its bundle twice a minute.
 const HOST_BUNDLE_AGE_MAX: Duration = Duration::from_secs(300);
+/// The file in the data directory with the last bundle's number. It keeps the numbers rising on a new backup disk.
+const NUMBER_RECORD: &str = "backup-number";
 
 /// The settings of a backup that a recovery key can restore.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -52,14 +54,17 @@ pub struct Recovery {
     pub interval: Duration,
 }
 
+/// The name of the current bundle, if this member saves that kind.
+type SavedName = Result<Option<String>, String>;
+
 /// What earlier rounds have found out.
 #[derive(Default)]
 struct RoundMemory {
     read_back: ReadBack,
     /// See [`check_mount`].
     inode: Option<u64>,
-    /// The newest bundles that this process has found at its start.
-    inherited: Option<Vec<PathBuf>>,
+    /// The names of the bundles that the last round has written or confirmed.
+    bundles: Vec<String>,
     /// The newest file that was compared with the log, and whether it matched. The result outlasts a trim of the log.
     compared: Option<(PathBuf, bool)>,
 }
@@ -100,6 +105,11 @@ impl BackupFollower {
 
     pub fn writer(&self) -> BackupWriter {
         BackupWriter::new(self.app.log.head().epoch, self.app.member.0)
+    }
+
+    /// The names of the current bundles.
+    pub async fn bundles(&self) -> Vec<String> {
+        self.memory.lock().await.bundles.clone()
     }
 
     /// Returns `None` if the directory does not exist.
@@ -186,26 +196,26 @@ impl BackupFollower {
         let head = self.app.log.head();
         let seq = head.seq.0;
         let own = self.writer().subdirectory(&self.dir);
-        let newest = [files.keys.last(), files.hosts.last()].into_iter().flatten();
-        let inherited =
-            memory.inherited.get_or_insert_with(|| newest.map(|it| it.path.clone()).collect());
-        let next = |suffix, newest: Option<&BundleFile>| NextBundle {
+        let confirmed = std::mem::take(&mut memory.bundles);
+        let next = |suffix: &'static str, newest: Option<&BundleFile>| NextBundle {
             dir: own.clone(),
             suffix,
             seq,
             root: RootPrefix::of(&head.root),
-            is_first: newest.is_some_and(|it| inherited.contains(&it.path)),
+            data: self.app.site.data.clone(),
+            confirmed: confirmed.iter().find(|name| name.ends_with(suffix)).cloned(),
             newest: newest.cloned(),
         };
-        self.save_keys(recovery, next(KEYS, files.keys.last())).await?;
+        memory.bundles.extend(self.save_keys(recovery, next(KEYS, files.keys.last())).await?);
         // A failure here must not keep revocations out of the backup.
         let host_saved = save_host(recovery, next(HOST, files.hosts.last())).await;
+        let host_saved = host_saved.map(|name| memory.bundles.extend(name));
         let Some(tip) = tip else {
             self.full_backup_needed.notify_waiters();
             return Ok(BackupState::None);
         };
         if tip.last < seq {
-            *tip = self.save_events(own, tip.last + 1, seq).await?;
+            *tip = self.save_events(own, tip.last + 1, seq, memory.bundles.clone()).await?;
         }
         // A learner lacks the cluster's keys, but its events extend a voter's files in a shared directory.
         host_saved.map(|()| {
@@ -213,14 +223,13 @@ impl BackupFollower {
         })
     }
 
-    async fn save_keys(&self, recovery: &Recovery, next: NextBundle) -> Result<(), String> {
+    async fn save_keys(&self, recovery: &Recovery, next: NextBundle) -> SavedName {
         let members = tree_head_signer::keys(&self.app.log.head(), false).items;
         let voters: String =
             members.into_iter().filter(|key| key.voter).map(|key| key.verifier + "\n").collect();
         let is_voter = self.app.log.votes();
         let Recovery { recipient, settings, .. } = recovery.clone();
         let dir = self.dir.clone();
-        let data = self.app.site.data.clone();
         blocking(move || {
             if !next.dir.try_exists()? {
                 fs::create_dir(&next.dir)?;
@@ -228,15 +237,16 @@ impl BackupFollower {
             }
             remove_drafts(&next.dir, "")?;
             if !is_voter {
-                return Ok(());
+                return Ok(None);
             }
-            let mut bundle = SecretBundle::read_stable(|| read_keys(&data))?;
+            let mut bundle = SecretBundle::read_stable(|| read_keys(&next.data))?;
             bundle.add(VOTERS_FILE, voters);
             bundle.add(SETTINGS_FILE, settings);
             if let Some(secret) = &recipient.secret {
                 bundle.authenticate(secret.as_bytes())?;
             }
             next.save(&bundle.digest(&recipient.public)?, || bundle.encrypt(&recipient.public))
+                .map(Some)
         })
         .await
     }
@@ -298,9 +308,16 @@ impl BackupFollower {
         Ok(matches)
     }
 
-    async fn save_events(&self, own: PathBuf, first: u64, last: u64) -> Result<EventFile, String> {
+    async fn save_events(
+        &self,
+        own: PathBuf,
+        first: u64,
+        last: u64,
+        bundles: Vec<String>,
+    ) -> Result<EventFile, String> {
         let backup = Backup::begin(self.app.clone(), first, Some(last)).await;
-        let backup = backup.map_err(|problem| self.handle_log_error(problem))?;
+        let backup =
+            backup.map_err(|problem| self.handle_log_error(problem))?.with_bundles(bundles);
         let name = increment_name(first, last);
         let path = own.join(&name);
         DraftFile { dir: own, name }.write_backup(backup, 0, verify_increment).await?;
@@ -348,8 +365,8 @@ fn read_keys(data: &Path) -> io::Result<SecretBundle> {
     Ok(bundle)
 }
 
-async fn save_host(recovery: &Recovery, next: NextBundle) -> Result<(), String> {
-    let Some(source) = recovery.host_bundle.clone() else { return Ok(()) };
+async fn save_host(recovery: &Recovery, next: NextBundle) -> SavedName {
+    let Some(source) = recovery.host_bundle.clone() else { return Ok(None) };
     blocking(move || {
         let confirmed = source.metadata().and_then(|file| file.modified());
         if !confirmed.is_ok_and(|time| time.elapsed().unwrap_or_default() < HOST_BUNDLE_AGE_MAX) {
@@ -359,7 +376,7 @@ async fn save_host(recovery: &Recovery, next: NextBundle) -> Result<(), String> 
             ));
         }
         let content = fs::read(source)?;
-        next.save(&short_digest(&content), || Ok(content))
+        next.save(&short_digest(&content), || Ok(content)).map(Some)
     })
     .await
 }
@@ -371,22 +388,34 @@ struct NextBundle {
     seq: u64,
     root: RootPrefix,
     newest: Option<BundleFile>,
-    /// Each process writes its own bundles. After a revert to a snapshot, they outrank the abandoned ones in a copy.
-    is_first: bool,
+    /// The last round's bundle. A process continues only its own, so that a copy shows a revert without a later event.
+    confirmed: Option<String>,
+    data: PathBuf,
 }
 
 impl NextBundle {
-    /// Writes nothing if the newest bundle has this digest and is intact.
-    fn save(self, digest: &str, encrypt: impl FnOnce() -> io::Result<Vec<u8>>) -> io::Result<()> {
-        let is_current = |it: &BundleFile| it.content_digest() == digest && is_bundle_intact(it);
-        if !self.is_first && self.newest.as_ref().is_some_and(is_current) {
-            return Ok(());
+    /// Returns the current bundle's name. Writes nothing if the confirmed bundle has this digest and is intact.
+    fn save(
+        self,
+        digest: &str,
+        encrypt: impl FnOnce() -> io::Result<Vec<u8>>,
+    ) -> io::Result<String> {
+        if let Some((newest, name)) = self.newest.as_ref().zip(self.confirmed)
+            && newest.path.ends_with(&name)
+            && newest.content_digest() == digest
+            && is_bundle_intact(newest)
+        {
+            return Ok(name);
         }
-        let number = now_ms().max(self.newest.map_or(0, |it| it.number.saturating_add(1)));
+        let recorded = fs::read_to_string(self.data.join(NUMBER_RECORD)).ok();
+        let last = recorded.and_then(|it| it.parse().ok()).max(self.newest.map(|it| it.number));
+        let number = now_ms().max(last.unwrap_or(0).saturating_add(1));
+        // A full data disk must not stop the backup.
+        let _ = file_write(&self.data, NUMBER_RECORD, number.to_string().as_bytes(), 0o600);
         let content = encrypt()?;
         let digests = format!("{digest}{}", short_digest(&content));
         let name = bundle_name(number, self.seq, &digests, self.root, self.suffix);
-        DraftFile { dir: self.dir, name }.write(&content)
+        DraftFile { dir: self.dir, name: name.clone() }.write(&content).map(|()| name)
     }
 }
 

@@ -88,7 +88,7 @@ pub struct EventFile {
 #[derive(Clone, Debug)]
 pub struct BundleFile {
     pub path: PathBuf,
-    /// The time of writing, but more than that of the previous bundle. Keys can change without an event.
+    /// The time of writing, but more than that of the member's previous bundle. Keys can change without an event.
     pub number: u64,
     /// The log's last event when the bundle was written.
     pub seq: u64,
@@ -101,6 +101,12 @@ pub struct BundleFile {
 impl BundleFile {
     pub fn time_ms(&self) -> Option<u64> {
         Some(self.number).filter(|number| *number >= TIME_MIN_MS)
+    }
+
+    /// Parses the name of another bundle of this writer. Returns `None` if that has the other kind.
+    pub fn parse_version(&self, name: &str) -> Option<Self> {
+        let suffix = if self.path.to_str()?.ends_with(KEYS) { KEYS } else { HOST };
+        parse_bundle(self.path.parent()?, name, suffix)
     }
 
     /// Equal for two bundles of the same files.
@@ -218,6 +224,13 @@ impl WriterFiles {
 }
 
 impl EventFile {
+    /// The directory with the bundles of this file's writer.
+    pub fn subdirectory(&self) -> PathBuf {
+        let full = self.path.file_name().and_then(|name| parse_full(name.to_str()?));
+        let dir = self.path.parent().unwrap_or(&self.path);
+        full.map_or(dir.to_owned(), |(writer, _)| writer.subdirectory(dir))
+    }
+
     /// Returns true if the file has the event after `seq`.
     pub fn continues(&self, seq: u64) -> bool {
         self.first.saturating_sub(1) <= seq && seq < self.last

@@ -117,6 +117,7 @@ async fn backup_once(
         Backup::begin(app.clone(), 1, None).await.map_err(|problem| problem.detail.into_owned())?;
     // The keys for these events must be in the directory first.
     follower.update().await;
+    let backup = backup.with_bundles(follower.bundles().await);
     let dir = schedule.dir.clone();
     let data = app.site.data.clone();
     let reserve = blocking(move || reserve_bytes(&dir, &data)).await?;
