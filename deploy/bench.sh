@@ -12,8 +12,8 @@ supporting=()
 only=(${name:+"--only=$name"})
 case $name in
   '') measured+=(cvlan-machine vrouterd cvlanctl) ;;
-  # The kernel or OpenSSH generates their load.
-  tunnel | tunnel_singly | tunnel_narrow | tunnel_rules | tunnel_flows | tunnel_lock | ssh_login)
+  # The kernel or OpenSSH generates their load, if they have any.
+  idle | tunnel | tunnel_singly | tunnel_narrow | tunnel_rules | tunnel_flows | tunnel_lock | ssh_login)
     measured=(cvlan-machine)
     supporting=(cvlan-lab cvlan-api)
     ;;

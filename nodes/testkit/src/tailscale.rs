@@ -71,6 +71,10 @@ impl<'a> Tailscale<'a> {
         self.dir.path().join(name)
     }
 
+    pub fn process_id(&self) -> Option<u32> {
+        self.daemon.as_ref().map(|daemon| daemon.0.id())
+    }
+
     pub fn kill(&mut self) {
         self.daemon = None;
     }

@@ -156,6 +156,8 @@ pub(super) struct Launch<'a> {
     pub resolv_conf: Option<&'a Path>,
     /// Gives it an `/etc/cvlan-lock` of its own instead, for [`Machine::write_lock`].
     pub is_lockable: bool,
+    /// Links to the program instead of copying it.
+    pub shares_program: bool,
 }
 
 impl Launch<'_> {
@@ -190,7 +192,10 @@ impl Machine {
         let file = |name: &str| dir.path().join(name);
         // As in an installation, the binaries are one file. Each machine has its own copy.
         std::fs::create_dir(file("bin"))?;
-        std::fs::copy(program("cvlan-machine")?, file(CVLAND))?;
+        match launch.shares_program {
+            true => std::os::unix::fs::symlink(program("cvlan-machine")?, file(CVLAND))?,
+            false => _ = std::fs::copy(program("cvlan-machine")?, file(CVLAND))?,
+        }
         std::fs::hard_link(file(CVLAND), file(CTRL))?;
         std::fs::hard_link(file(CVLAND), file(CLI))?;
         let mut cvland = if launch.is_lockable {
@@ -206,6 +211,10 @@ impl Machine {
         let cvland = at.run_inside(|| Process::start(&mut cvland))?;
         let ctrl = at.run_inside(|| Process::start(&mut ctrl))?;
         Ok(Self { cvland, ctrl, dir })
+    }
+
+    pub(super) fn process_ids(&self) -> [u32; 2] {
+        [self.cvland.0.id(), self.ctrl.0.id()]
     }
 
     pub(super) fn write_lock(&self, text: &str) -> anyhow::Result<()> {

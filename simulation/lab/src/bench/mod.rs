@@ -20,6 +20,7 @@ mod gateways;
 mod growth;
 mod https;
 mod hub;
+mod idle;
 mod limits;
 mod load;
 mod machines;
@@ -254,6 +255,7 @@ pub const FIGURES: &[Figure] = &[
     beside("tailscale_udp", "ns", None, None, tailscale::udp),
     beside("rss_controller", "MiB", None, None, https::rss_controller),
     beside("rss_agent", "MiB", None, None, agents::rss_agent),
+    beside("idle", "wake-ups/s", None, None, idle::idle),
     beside("pairs", "ms", None, None, pairs::pairs),
     beside("relayed_throughput", "Mbit/s", None, None, relayed::throughput),
     beside("relayed_singly", "Mbit/s", None, None, relayed::without_offload),
@@ -316,6 +318,7 @@ pub struct Bench {
     fleet: OnceLock<Sample>,
     flows_ingest: OnceLock<Sample>,
     flows_store: OnceLock<Sample>,
+    idle: OnceLock<Sample>,
 }
 
 impl Bench {
@@ -327,6 +330,7 @@ impl Bench {
             fleet: OnceLock::new(),
             flows_ingest: OnceLock::new(),
             flows_store: OnceLock::new(),
+            idle: OnceLock::new(),
         }
     }
 

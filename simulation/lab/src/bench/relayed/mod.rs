@@ -14,6 +14,7 @@ mod transfer;
 
 pub(super) use flood::write_latency;
 pub(super) use memory::idle_pairs;
+pub(super) use pair::{STANDALONE_NAME, add_standalone_relay};
 
 use super::{Bench, Sample};
 use anyhow::anyhow;

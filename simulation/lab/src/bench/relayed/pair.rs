@@ -16,7 +16,7 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 const CONTROLLER: &str = "198.18.0.1";
-const STANDALONE_NAME: &str = "halfway";
+pub(in crate::bench) const STANDALONE_NAME: &str = "halfway";
 const STANDALONE_ENDPOINT: &str = "198.18.0.1:3478";
 /// As in a voice call.
 const PING_INTERVAL: Duration = Duration::from_millis(20);
@@ -222,7 +222,7 @@ impl Site {
     }
 }
 
-fn add_standalone_relay(controller: &Controller) -> anyhow::Result<Process> {
+pub(in crate::bench) fn add_standalone_relay(controller: &Controller) -> anyhow::Result<Process> {
     let request = json!({"name": STANDALONE_NAME, "endpoints": [STANDALONE_ENDPOINT]});
     let response = on_one_thread(async {
         let target = controller.target()?;
