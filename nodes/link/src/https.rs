@@ -32,8 +32,10 @@ const CACHED_LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
 const DNS_CACHE_TTL: Duration = Duration::from_secs(60);
 /// A connection is considered broken if sent data remains unacknowledged for this long.
 const TCP_USER_TIMEOUT: Duration = Duration::from_secs(10);
-/// Idle time before TCP sends keepalive probes.
-const KEEPALIVE: Duration = Duration::from_secs(15);
+/// Idle time before TCP sends a keepalive probe, and the time for its reply.
+const KEEPALIVE: [Duration; 2] = [Duration::from_secs(15); 2];
+/// A sync stream has a heartbeat every 30 s, so it needs no probe. Either reveals a dead controller within 40 s.
+const AGENT_KEEPALIVE: [Duration; 2] = [Duration::from_secs(32), Duration::from_secs(8)];
 
 /// Per-program client options.
 #[derive(Clone, Copy, Debug)]
@@ -52,8 +54,8 @@ struct DialOptions {
     lookup: Lookup,
     book: Arc<AddressBook>,
     proxy: Option<Proxy>,
-    /// Idle time before TCP keepalive probes; `None` disables them.
-    keepalive: Option<Duration>,
+    /// See [`KEEPALIVE`]. `None` disables the probes.
+    keepalive: Option<[Duration; 2]>,
 }
 
 impl Default for DialOptions {
@@ -120,7 +122,7 @@ impl HttpsClient {
         proxy: Option<Proxy>,
         quiet: bool,
     ) -> Result<Self, RequestError> {
-        let keepalive = (!quiet).then_some(KEEPALIVE);
+        let keepalive = (!quiet).then_some(AGENT_KEEPALIVE);
         Self::with_dial_options(
             tls,
             options,
@@ -142,7 +144,8 @@ impl HttpsClient {
         }
         let http = builder
             .tls_backend_preconfigured(tls.clone())
-            .tcp_keepalive(keepalive)
+            .tcp_keepalive(keepalive.map(|[idle, _]| idle))
+            .tcp_keepalive_interval(keepalive.map(|[_, interval]| interval))
             .redirect(reqwest::redirect::Policy::none())
             .dns_resolver(addresses.clone())
             .connect_timeout(options.connect_timeout)

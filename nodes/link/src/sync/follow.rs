@@ -358,6 +358,8 @@ impl Follow {
         learned: &Discovery,
     ) -> Result<StreamEnd, StoreError> {
         let (mut received, mut received_at, mut sent_at) = (false, Instant::now(), Instant::now());
+        // The agent replies to the controller's heartbeat, so the radio wakes once for both. Its own timer is a little later.
+        let slack = timing.heartbeat / 60;
         self.running.mark_changed();
         // Send the health even if nothing is wrong: the controller may hold stale faults.
         self.health.mark_changed();
@@ -373,10 +375,15 @@ impl Follow {
                         return Ok(ended);
                     }
                     self.record_progress(&session);
+                    let is_heartbeat = session.controllers.is_some();
                     learned.compare(session.controllers.take());
                     // A heartbeat may ask for the acknowledgement of a checkpoint that is already running.
                     self.running.mark_changed();
-                    continue;
+                    if !is_heartbeat || sent_at.elapsed() < 2 * slack {
+                        continue;
+                    }
+                    let ack = session.ack(*self.running.borrow());
+                    wire.send(ack.unwrap_or(heartbeat(sink.checkpoint()?, None))).await
                 }
                 Ok(()) = self.endpoints.changed() => {
                     let endpoints = self.endpoints.borrow_and_update().clone();
@@ -391,7 +398,7 @@ impl Follow {
                     let health = Some(self.health.borrow_and_update().clone());
                     wire.send(heartbeat(sink.checkpoint()?, health)).await
                 }
-                () = sleep_until(sent_at + timing.heartbeat) => {
+                () = sleep_until(sent_at + timing.heartbeat + slack) => {
                     wire.send(heartbeat(sink.checkpoint()?, None)).await
                 }
                 () = sleep_until(received_at + timing.dead) => Err("heartbeat timed out".to_owned()),
@@ -807,6 +814,20 @@ mod tests {
         let ended = take(relabel(8, Uuid::from_u128(3), vec![]));
         assert!(matches!(ended, Some(StreamEnd::Broken { received: true, .. })), "{ended:?}");
         assert_eq!(*fake.have.borrow(), Some(cp(7)));
+    }
+
+    #[test]
+    fn the_heartbeat_follows_that_of_the_controller() {
+        check(Some(7), |mut wire, _ends| async move {
+            let (started, mut at) = (Instant::now(), FAST_TIMING.heartbeat / 3);
+            for _ in 0..3 {
+                sleep_until(started + at).await;
+                wire.send(heartbeat(Some(cp(7)), None)).await.unwrap();
+                assert!(matches!(next(&mut wire).await, Frame::Heartbeat(_)));
+                assert!((at..at + Duration::from_millis(2)).contains(&started.elapsed()));
+                at += FAST_TIMING.heartbeat;
+            }
+        });
     }
 
     #[test]
