@@ -475,7 +475,10 @@ async fn handle_daemon_request(request: Request, received: mpsc::Sender<Request>
             received.send(request).await.unwrap();
             Reply::Done(())
         }
-        Request::Query(_) | Request::Flows(()) | Request::FlowsDelivered(_) => Reply::unknown(),
+        Request::Query(_)
+        | Request::Flows(())
+        | Request::FlowsDelivered(_)
+        | Request::WaitForChange(()) => Reply::unknown(),
     }
 }
 

@@ -167,6 +167,11 @@ impl Server {
         watch.silent().iter().map(address).collect()
     }
 
+    /// Returns true if this machine hosts or routes a shared server, as of the last probes.
+    pub fn has_own_server(&self) -> bool {
+        self.0.forwarder.watch.has_own_server.load(Relaxed)
+    }
+
     /// Handles an IP packet with any destination address. It never waits, and any thread may call it.
     pub fn handle_packet(&self, packet: &[u8]) -> Handled {
         let segment = is_query(packet).then(|| Segment::parse(packet)).flatten();

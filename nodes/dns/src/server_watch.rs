@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -52,6 +53,8 @@ struct Failure {
 pub(crate) struct ServerWatch {
     failures: Mutex<BTreeMap<SocketAddr, Failure>>,
     probed_at: Mutex<Option<Instant>>,
+    /// As of the last probes.
+    pub has_own_server: AtomicBool,
 }
 
 impl ServerWatch {
@@ -83,6 +86,7 @@ impl ServerWatch {
         *probed_at = Some(Instant::now());
 
         let shared = shared();
+        self.has_own_server.store(shared.values().any(|it| it.own.is_some()), Relaxed);
         let mut failures = self.failures.lock();
         failures.retain(|server, _| shared.contains_key(server));
         let probe = |(server, SharedServer { domain, own })| {

@@ -3,8 +3,10 @@
 //! A thread that waits for input is idle, and never counts as stalled. Stalls are counted in checks
 //! and not in seconds, so a suspend or a paused process adds one check at most.
 
+use std::io;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
+use tokio::runtime::{Builder, Runtime};
 use tokio::sync::Notify;
 
 /// The lowest bit of a counter is set while its thread works.
@@ -25,7 +27,7 @@ pub struct Stall {
 
 struct Registry {
     entries: Mutex<Vec<Entry>>,
-    /// Wakes the monitored runtimes after each check. A timer would depend on a second clock.
+    /// Wakes the monitored runtimes after a check that finds a busy thread. A timer would depend on a second clock.
     checked: Notify,
 }
 
@@ -65,9 +67,9 @@ impl Drop for Heartbeat {
     }
 }
 
-/// Reports progress while the current Tokio runtime runs its tasks. Never returns.
-pub async fn monitor_runtime(thread: &'static str) {
-    PROCESS.monitor_runtime(thread).await;
+/// Builds a single-threaded Tokio runtime that reports progress while it runs its tasks.
+pub fn monitored_runtime(thread: &'static str) -> io::Result<Runtime> {
+    PROCESS.monitored_runtime(thread)
 }
 
 /// Checks all heartbeats of this process, and returns the longest stall.
@@ -89,19 +91,31 @@ impl Registry {
         Heartbeat(counter)
     }
 
-    async fn monitor_runtime(&self, thread: &'static str) {
-        let heartbeat = self.register(thread);
-        loop {
-            let checked = self.checked.notified();
-            heartbeat.busy();
-            checked.await;
-        }
+    fn monitored_runtime(&'static self, thread: &'static str) -> io::Result<Runtime> {
+        let heartbeat = Arc::new(self.register(thread));
+        let (parked, unparked) = (heartbeat.clone(), heartbeat.clone());
+        let runtime = Builder::new_current_thread()
+            .enable_all()
+            .on_thread_park(move || parked.idle())
+            .on_thread_unpark(move || unparked.busy())
+            .build()?;
+        // Under load, the runtime may never park.
+        runtime.spawn(async move {
+            loop {
+                let checked = self.checked.notified();
+                heartbeat.busy();
+                checked.await;
+            }
+        });
+        Ok(runtime)
     }
 
     fn check(&self) -> Option<Stall> {
         let mut entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
         let longest = entries.iter_mut().filter_map(Entry::check).max_by_key(|stall| stall.checks);
-        self.checked.notify_waiters();
+        if entries.iter().any(|entry| entry.last_value & BUSY != 0) {
+            self.checked.notify_waiters();
+        }
         longest
     }
 }
@@ -146,21 +160,23 @@ mod tests {
         assert_eq!(registry.check(), None);
     }
 
-    #[tokio::test]
-    async fn runtime_is_stalled_only_while_it_runs_no_tasks() {
+    #[test]
+    fn runtime_is_stalled_only_while_it_runs_no_tasks() {
         static REGISTRY: Registry = Registry::new();
-        tokio::spawn(REGISTRY.monitor_runtime("runtime"));
-        // No timer expires between these checks, as when the process's clock stands still.
-        for _ in 0..10 {
+        let runtime = REGISTRY.monitored_runtime("runtime").unwrap();
+        runtime.block_on(async {
+            // No timer expires between these checks, as when the process's clock stands still.
+            for _ in 0..10 {
+                tokio::task::yield_now().await;
+                assert_eq!(REGISTRY.check(), None);
+            }
+            // The test blocks the runtime's only thread.
+            for checks in 1..=3 {
+                assert_eq!(REGISTRY.check(), Some(Stall { thread: "runtime", checks }));
+            }
             tokio::task::yield_now().await;
             assert_eq!(REGISTRY.check(), None);
-        }
-        // The test blocks the runtime's only thread.
-        for checks in 1..=3 {
-            assert_eq!(REGISTRY.check(), Some(Stall { thread: "runtime", checks }));
-        }
-        tokio::task::yield_now().await;
-        assert_eq!(REGISTRY.check(), None);
+        });
     }
 
     #[test]

@@ -7,6 +7,7 @@
 //!  interfaces     networks that this machine is on
 //!  host_routes    its routes, which compete with the tunnel's
 //!  network_watch  when they change
+//!  changes        when a file or the clock changes
 //!  own_networks   those that an exit node keeps out of the internet
 //!  packet_filter  packets that this machine forwards for others
 //!  tcp_sockets    connections that programs of this machine have open
@@ -21,7 +22,7 @@
 //!
 //! Routes, rules and names are decided elsewhere, without I/O: `cvlan-tunnel`, `cvlan-client`.
 //!
-//! `heartbeat` needs no platform. `resolved` (systemd-resolved) and `helper` (requests to root) exist only on Linux.
+//! `heartbeat` and `tick` need no platform. `resolved` (systemd-resolved) and `helper` (requests to root) exist only on Linux.
 //!
 //! Deliberately absent: the service manager. `cvlan-notify` signals readiness, which the controller
 //! needs without the rest of this crate.
@@ -30,6 +31,7 @@
     allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)
 )]
 
+pub mod changes;
 pub mod dns_capture;
 pub mod heartbeat;
 pub mod host_routes;
@@ -41,6 +43,7 @@ pub mod packet_filter;
 pub mod routing;
 pub mod tailscale;
 pub mod tcp_sockets;
+pub mod tick;
 pub mod tun_device;
 
 #[cfg(target_os = "linux")]

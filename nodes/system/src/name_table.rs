@@ -4,7 +4,7 @@ use std::io;
 use std::net::IpAddr;
 
 pub use crate::platform::{
-    FileWatch, NameBlock, entries, is_block_line, is_dns_name, is_hosts_name, record_section,
+    NameBlock, entries, is_block_line, is_dns_name, is_hosts_name, record_section,
     system_hosts_file,
 };
 

@@ -6,6 +6,7 @@ use cvlan_link::address_book;
 use cvlan_link::controller::ControllerUrl;
 use cvlan_link::proxy;
 use cvlan_link::store::StoreError;
+use cvlan_system::tick;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::Duration;
@@ -41,7 +42,7 @@ pub(crate) async fn watch(shared: &Shared) -> StoreError {
             shared.settings_changed.notify_one();
         }
         tokio::select! {
-            () = sleep(RESOLVE_INTERVAL) => {}
+            () = tick::sleep(RESOLVE_INTERVAL) => {}
             _ = live.changed() => sleep(RESOLVE_DELAY_AFTER_CHANGE).await,
         }
     }

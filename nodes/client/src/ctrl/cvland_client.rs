@@ -323,6 +323,7 @@ impl DataPlane for CvlandClient<'_> {
             tracing::warn!("cvland: {error}");
             let since = current.as_ref().map_or_else(Instant::now, |(_, since)| *since);
             *current = Some((fault, since));
+            self.shared.health_changed.notify_one();
         }
     }
 }

@@ -107,6 +107,12 @@ impl GatewayReach {
     }
 }
 
+/// Returns true while the gateway's silence is so new that it is checked every few seconds.
+pub(super) fn is_undecided(status: &Status) -> bool {
+    let limit = Duration::from_millis(OFFLINE_DETECTION_MS) + CHECK_INTERVAL;
+    unresponsive_gateway(status).is_some_and(|it| Duration::from_millis(it.path_for_ms) < limit)
+}
+
 /// Returns the gateway if it is unresponsive.
 fn unresponsive_gateway(status: &Status) -> Option<&PeerState> {
     let gateway = status.peers.iter().find(|peer| peer.node_id == status.gateway)?;

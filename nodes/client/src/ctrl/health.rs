@@ -1,7 +1,8 @@
 //! Reports this machine's faults and a summary of its peer paths to the controller.
 
 use super::Shared;
-use super::gateway_reachability::GatewayReach;
+use super::gateway_reachability::{self, GatewayReach};
+use super::health_schedule::HealthSchedule;
 use super::relay_report::{relay_report, relayed_peers};
 use super::updater_authorities::AuthorityRefresh;
 use cvlan_base::fault::{
@@ -11,18 +12,15 @@ use cvlan_base::fault::{
     new_fault, rules_unenforced,
 };
 use cvlan_link::controller::ControllerClient;
-use cvlan_link::local::{self, DIRECT, PeerState, RELAYED, StatusQuery, UNREACHED, Warning};
+use cvlan_link::local::{self, DIRECT, PeerState, RELAYED, UNREACHED, Warning};
 use cvlan_link::store::{Store, StoreError};
 use cvlan_proto::v1;
+use std::path::Path;
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 use uuid::Uuid;
 
-/// Interval between fault checks.
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Number of polls between path summaries.
-const POLLS_PER_SUMMARY: u32 = 20;
 /// A data daemon that merely restarts is back within this time.
 const RESTART_GRACE: Duration = Duration::from_secs(2);
 /// Consecutive status timeouts after which the data daemon counts as hung. A single one may be
@@ -70,22 +68,22 @@ impl SshBlock {
 pub(crate) async fn watch(
     shared: &Shared,
     controller: &ControllerClient,
+    socket: &Path,
     health: &watch::Sender<v1::Health>,
     mut ssh_block: SshBlock,
 ) -> StoreError {
-    let (mut polls, mut timeouts, mut faults) = (0, 0, FaultDamper::default());
+    let (mut timeouts, mut faults) = (0, FaultDamper::default());
+    let (mut schedule, mut is_quiet) = (HealthSchedule::new(shared, socket), false);
     let mut gateway = GatewayReach::default();
     let mut authorities = AuthorityRefresh::default();
     loop {
-        // The delay lets the data daemon apply the missed changes.
-        let was_caught_up = shared.live.borrow().is_caught_up;
-        sleep(POLL_INTERVAL).await;
-        polls += 1;
+        let query = schedule.next_query(is_quiet).await;
+        if std::mem::take(&mut is_quiet) {
+            faults.confirm(Instant::now());
+        }
         if let Err(error) = authorities.poll(&shared.store.borrow()) {
             return error;
         }
-        let is_synced = was_caught_up && shared.live.borrow().is_caught_up;
-        let query = StatusQuery { without_peers: polls < POLLS_PER_SUMMARY, is_synced };
         let cvland_fault = shared.cvland_fault.borrow().clone();
         let mut report = health.borrow().clone();
         if let Some((fault, since)) = cvland_fault {
@@ -102,7 +100,7 @@ pub(crate) async fn watch(
                 found.chain(rules_fault(&status, own)).chain(translation_fault(&status, own));
             let mut found: Vec<v1::Fault> = found.collect();
             // An older data daemon reports the gateway's state only with the full peer list.
-            found.extend(match polls < POLLS_PER_SUMMARY && status.gateway.is_empty() {
+            found.extend(match query.without_peers && status.gateway.is_empty() {
                 true => gateway.fault.clone(),
                 false => gateway.check(shared, controller, &status).await,
             });
@@ -129,8 +127,9 @@ pub(crate) async fn watch(
             let silent_dns_servers = std::mem::take(&mut status.silent_dns_servers);
             let udp_relays = std::mem::take(&mut status.udp_relays);
             let mut relayed = report.relays.take().map(|it| it.peers).unwrap_or_default();
-            if polls >= POLLS_PER_SUMMARY {
-                polls = 0;
+            is_quiet = status.signals_changes && !gateway_reachability::is_undecided(&status);
+            if !query.without_peers {
+                schedule.record_summary();
                 relayed = relayed_peers(&status.peers);
                 report = match summary(shared, status) {
                     Ok(report) => report,
@@ -143,7 +142,9 @@ pub(crate) async fn watch(
             report.lock = Some(lock);
             report.ipv6_off = is_ipv6_off.then_some(true);
             found.extend(shared.upgrade.faults());
-            report.faults = faults.update(found, Instant::now());
+            let now = Instant::now();
+            report.faults = faults.update(found, now);
+            is_quiet &= !faults.is_holding(now) && !shared.upgrade.is_pending();
         } else {
             timeouts += 1;
             if timeouts >= TIMEOUTS_MAX {
@@ -164,7 +165,8 @@ pub(crate) async fn watch(
             Err(error) => return error,
         };
         health.send_if_modified(|current| {
-            let changed = *current != report;
+            // The report shows at once whether the stream has survived a suspend.
+            let changed = *current != report || schedule.has_resumed;
             *current = report;
             changed
         });
@@ -237,6 +239,16 @@ struct TrackedFault {
 }
 
 impl FaultDamper {
+    /// Records that the active faults have lasted until `now`.
+    fn confirm(&mut self, now: Instant) {
+        self.0.iter_mut().filter(|it| it.is_active).for_each(|it| it.last_seen = now);
+    }
+
+    /// Returns true while a cleared fault is still reported. Call it after an update.
+    fn is_holding(&self, updated_at: Instant) -> bool {
+        self.0.iter().any(|it| !it.is_active && updated_at - it.last_seen < it.hold)
+    }
+
     /// Returns the faults to report: `found`, plus recently cleared ones that are still held.
     fn update(&mut self, found: Vec<v1::Fault>, now: Instant) -> Vec<v1::Fault> {
         self.0.retain(|tracked| now - tracked.last_seen < FAULT_EXPIRY);
@@ -339,6 +351,20 @@ mod tests {
             faults = SshBlock { is_confirmed }.complete(faults, &store).unwrap();
             assert_eq!(faults.iter().filter(|it| it.code == SSH_IDENTITY_SHARED).count(), expected);
             assert!(faults.len() <= FAULTS_MAX);
+        }
+    }
+
+    #[test]
+    fn fault_that_lasted_through_a_quiet_time_is_held_too() {
+        let (mut faults, start) = (FaultDamper::default(), Instant::now());
+        let found = vec![new_fault(ROUTE_SHADOWED, "")];
+        faults.update(found.clone(), start);
+        assert!(!faults.is_holding(start));
+        let cleared = start + FAULT_EXPIRY;
+        faults.confirm(cleared);
+        for (now, is_held) in [(cleared, true), (cleared + HOLD_INITIAL, false)] {
+            assert_eq!(faults.update(Vec::new(), now) == found, is_held);
+            assert_eq!(faults.is_holding(now), is_held);
         }
     }
 

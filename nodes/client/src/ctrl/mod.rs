@@ -16,6 +16,7 @@ mod exit;
 mod flows;
 mod gateway_reachability;
 mod health;
+mod health_schedule;
 mod leave;
 pub(crate) mod login;
 mod machine_names;
@@ -99,6 +100,8 @@ pub(crate) struct Shared {
     cvland: mpsc::Sender<cvland_client::StatusRequest>,
     /// Why the data daemon is not running the desired configuration, and since when.
     cvland_fault: RefCell<Option<(Fault, Instant)>>,
+    /// Signalled when that fault appears, and while an upgrade is pending.
+    health_changed: Notify,
     /// Signalled when this machine or a peer changes or is removed.
     map_changed: watch::Sender<()>,
     /// IPv6 is disabled on the tunnel interface.
@@ -197,7 +200,12 @@ impl Sink for Shared {
     }
 
     fn upgrade(&self, desired: Option<v1::Upgrade>) {
+        // Each heartbeat comes here.
+        cvlan_system::tick::fire();
         self.upgrade.update(desired);
+        if self.upgrade.is_pending() {
+            self.health_changed.notify_one();
+        }
     }
 
     fn is_updating(&self) -> bool {

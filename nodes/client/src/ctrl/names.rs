@@ -16,10 +16,10 @@ use cvlan_link::local::Warning;
 use cvlan_link::settings::check_path;
 use cvlan_link::store::{HostsBlock, Store, StoreError};
 use cvlan_proto::v1;
+use cvlan_system::changes::FileWatch;
 use cvlan_system::interfaces::interface_exists;
-use cvlan_system::name_table::{
-    FileWatch, NameBlock, NameTable, record_section, system_hosts_file,
-};
+use cvlan_system::name_table::{NameBlock, NameTable, record_section, system_hosts_file};
+use cvlan_system::tick;
 use std::convert::Infallible;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -157,7 +157,7 @@ impl HostsUpdater {
             let file = FileWatch::new(&self.block.path);
             tokio::select! {
                 biased;
-                () = sleep(poll_interval) => {}
+                () = tick::sleep(poll_interval) => {}
                 // Kubernetes rewrites the hosts file before it starts each container of the pod,
                 // whose program needs the names immediately.
                 () = file.changed() => {
@@ -266,7 +266,8 @@ impl HostsUpdater {
 /// Has the names rewritten after each change of the lock.
 pub(crate) async fn watch_lock(shared: &Shared) -> Infallible {
     loop {
-        sleep(crate::lock::POLL_INTERVAL).await;
+        let due = shared.lock.borrow().wait();
+        due.await;
         if shared.lock.borrow_mut().poll(std::time::Instant::now()) {
             shared.map_changed.send_replace(());
         }

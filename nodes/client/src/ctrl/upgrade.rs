@@ -54,6 +54,11 @@ impl UpgradeRequest {
         self.desired.replace(desired);
     }
 
+    /// Returns true until the upgrade has succeeded or failed.
+    pub(crate) fn is_pending(&self) -> bool {
+        self.desired.borrow().is_some() && self.faults().is_empty()
+    }
+
     /// Empty unless the upgrade to the desired version has failed.
     pub(crate) fn faults(&self) -> Vec<v1::Fault> {
         let desired = self.desired.borrow();

@@ -35,6 +35,17 @@ impl<T: Tunnel> Daemon<T> {
         self.lock().filter(|it| it.error.is_none())
     }
 
+    /// Returns when [`Self::poll_lock`] is due.
+    pub(super) fn wait_for_lock(&self) -> impl Future<Output = ()> + use<T> {
+        let due = self.lock_watch.as_ref().map(LockWatch::wait);
+        async move {
+            match due {
+                Some(due) => due.await,
+                None => std::future::pending().await,
+            }
+        }
+    }
+
     /// Returns true if the file has changed. A tick must follow then.
     pub(super) async fn poll_lock(&mut self, now: Instant) -> bool {
         if !self.lock_watch.as_mut().is_some_and(|watch| watch.poll(now)) {

@@ -3,23 +3,28 @@
 use super::Daemon;
 use super::host_guard::RETIRED_TABLE_PREFIX;
 use cvlan_link::local::Warning;
-use cvlan_system::packet_filter::find_closed_firewall;
-use std::time::Duration;
+use cvlan_system::packet_filter::{TableWatch, find_closed_firewall};
+use cvlan_system::tick;
 
-const POLL_INTERVAL: Duration = Duration::from_secs(30);
 /// The files that `nftables.service` loads on Debian and on Fedora.
 const SAVED_RULESETS: [&str; 2] = ["/etc/nftables.conf", "/etc/sysconfig/nftables.conf"];
 
 impl<T> Daemon<T> {
-    /// Starts the task that polls the firewall. It needs no shutdown.
+    /// Starts the task that follows the firewall. It needs no shutdown.
     pub fn watch_host_firewall(&self) {
         let ifname = self.ifname.clone();
         let warnings = self.firewall_warnings.clone();
         tokio::spawn(async move {
+            let ruleset = TableWatch::new("");
+            let mut closed = closed_warning(&ifname).await;
             loop {
-                let closed = closed_warning(&ifname).await;
-                warnings.send_replace(closed.into_iter().chain(unloadable_warning()).collect());
-                tokio::time::sleep(POLL_INTERVAL).await;
+                warnings.send_replace(closed.iter().cloned().chain(unloadable_warning()).collect());
+                tick::sleep(tick::INTERVAL).await;
+                tokio::select! {
+                    biased;
+                    () = ruleset.ruleset_changed() => closed = closed_warning(&ifname).await,
+                    () = std::future::ready(()) => {}
+                }
             }
         });
     }

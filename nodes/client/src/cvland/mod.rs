@@ -24,6 +24,7 @@ mod isolation;
 mod known_networks;
 mod listed_routes;
 mod local_parts;
+mod monitor;
 mod name_guard;
 mod networks;
 mod overlap;
@@ -163,6 +164,7 @@ pub struct Daemon<T> {
     coexistence: tailscale::CoexistenceHandle,
     ssh: ssh::SshHandle,
     firewall_warnings: watch::Sender<Vec<Warning>>,
+    checked_status: monitor::CheckedStatus,
     /// Replaces the TUN device in userspace mode.
     proxy: Option<SocketAddr>,
     stack: Option<Arc<Stack>>,
@@ -295,6 +297,7 @@ impl<T: Tunnel> Daemon<T> {
             coexistence: tailscale::CoexistenceHandle::default(),
             ssh: ssh::SshHandle::default(),
             firewall_warnings: watch::Sender::default(),
+            checked_status: watch::Sender::default(),
             proxy: None,
             stack: None,
             tunnel,
@@ -353,15 +356,12 @@ impl<T: Tunnel> Daemon<T> {
     pub async fn handle(&mut self, request: Request, now: Instant) -> Reply {
         if matches!(request, Request::Configure(_) | Request::Down(()) | Request::Isolate(_)) {
             self.admission = None;
+            self.checked_status.send_replace(None);
         }
         let reply = match request {
-            Request::Status(query) => {
-                if query.is_synced {
-                    self.ssh.sync_lease.renew();
-                }
-                self.update_admission();
-                Reply::Status(Box::new(self.status(query, now).await))
-            }
+            Request::Status(query) => Reply::Status(Box::new(self.answer_status(query, now).await)),
+            // The connection's own task serves it.
+            Request::WaitForChange(()) => Reply::unknown(),
             Request::Prove(challenge) => self.prove(&challenge),
             Request::Configure(config) => to_reply(self.apply_config(*config, now).await),
             Request::Down(()) => to_reply(self.remove_tunnel().await),

@@ -21,6 +21,8 @@ use uuid::Uuid;
 const DISCOVERY_TIME: Duration = Duration::from_secs(15);
 /// Poll interval while a gateway resolves.
 const RESOLVE_INTERVAL: Duration = Duration::from_millis(100);
+/// Interval between checks of the paths to the routers whose subnets overlap a local network.
+const LOCATE_INTERVAL: Duration = Duration::from_secs(1);
 const RESOLVE_ATTEMPTS: u32 = 10;
 
 /// The evidence of where this machine is.
@@ -143,13 +145,14 @@ impl<T: Tunnel> Daemon<T> {
         }
         self.location.is_inherited &= is_resolving;
 
+        let until_next = if subnets.is_empty() { Duration::MAX } else { LOCATE_INTERVAL };
         for subnet in subnets {
             self.locate_router(subnet.router, subnet.network, now).await;
         }
         if self.known_prefixes() != self.location.applied {
             self.update_host_network();
         }
-        if is_resolving { RESOLVE_INTERVAL } else { Duration::MAX }
+        if is_resolving { RESOLVE_INTERVAL } else { until_next }
     }
 
     /// Only a packet that has arrived since the machine joined a network is evidence about it.

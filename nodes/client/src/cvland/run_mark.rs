@@ -10,6 +10,8 @@ use std::time::{Duration, Instant, SystemTime};
 
 /// The timestamps are at most this far ahead of the mark.
 const AGE_MAX: Duration = Duration::from_secs(60);
+/// An idle daemon updates the mark only at its ticks.
+const UPDATE_INTERVAL_MAX: Duration = cvlan_system::tick::INTERVAL;
 /// While the clock is behind, the tunnel's timestamps advance at most at this fraction of real time.
 const PACE_DIVISOR: u32 = 4;
 
@@ -36,7 +38,7 @@ impl RunMark {
     pub(super) fn update(&mut self, wall: SystemTime, now: Instant) -> Duration {
         let elapsed = self.updated.replace(now).map(|at| now.saturating_duration_since(at));
         self.latest = wall.max(self.latest + elapsed.unwrap_or_default() / PACE_DIVISOR);
-        if self.marked.is_none_or(|marked| self.latest >= marked + AGE_MAX) {
+        if self.marked.is_none_or(|marked| self.latest > marked + AGE_MAX - UPDATE_INTERVAL_MAX) {
             self.write();
         }
         self.latest.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default()

@@ -3,17 +3,21 @@
 use super::Daemon;
 use super::forward::CounterRequests;
 use super::host_guard::DropReader;
-use cvlan_link::local::{self, Reply, Request};
+use super::monitor::Monitor;
+use cvlan_link::local::{self, LocalError, Reply, Request};
+use cvlan_system::changes::ClockWatch;
 use cvlan_system::interfaces::{Interfaces, name_servers};
 use cvlan_system::network_watch::{NetworkWatch, Watch};
 use cvlan_system::tailscale::read_tailnet;
+use cvlan_system::tick;
 use cvlan_tunnel::{HostNetwork, Tunnel};
 use nix::time::{ClockId, clock_gettime};
+use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::SystemTime;
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::{Semaphore, mpsc, oneshot};
-use tokio::time::{Duration, Instant, MissedTickBehavior, interval, sleep_until};
+use tokio::time::{Duration, Instant, sleep_until};
 
 /// Maximum number of concurrent local connections.
 const CONNECTIONS_MAX: usize = 8;
@@ -60,20 +64,20 @@ pub async fn serve<T: Tunnel>(
     let (requests_tx, mut requests) = mpsc::channel::<PendingRequest>(CONNECTIONS_MAX);
     let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     let mut watch = Watch::with_routes();
-    let mut clock = ClockOffset::read();
+    let (monitor, mut reports) = (daemon.monitor(), daemon.task_reports());
+    let activity = daemon.tunnel.activity();
+    let (mut clock, mut clock_watch) = (ClockOffset::read(), ClockWatch::default());
     // The network may have changed before the watch began.
     refresh_host_network(&mut daemon, ifname);
     let after = daemon.tick(std::time::Instant::now()).await;
-    let (mut due, mut awake_until) =
-        (Instant::now() + after, since_boot() + after + SUSPEND_THRESHOLD);
-    let mut lock_polls = interval(crate::lock::POLL_INTERVAL);
-    lock_polls.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let (mut due, mut last_tick) = (Instant::now() + after, (Instant::now(), since_boot(), after));
+    let mut lock_due = Box::pin(daemon.wait_for_lock());
     tokio::pin!(shutdown);
     let reason = loop {
         tokio::select! {
             reason = &mut shutdown => break reason,
             accepted = listener.accept() => match accepted {
-                Ok((stream, _)) => spawn_connection(stream, &permits, &requests_tx, &counters),
+                Ok((stream, _)) => spawn_connection(stream, &permits, &requests_tx, &counters, &monitor),
                 Err(error) => {
                     // Most likely out of file descriptors, which is transient.
                     tracing::warn!("cannot accept a connection on cvland's control socket: {error}; \
@@ -96,24 +100,31 @@ pub async fn serve<T: Tunnel>(
                 due = Instant::now();
             }
             () = daemon.wait_for_exit_traffic() => due = Instant::now(),
-            _ = lock_polls.tick() => {
+            () = activity.resumed() => due = Instant::now(),
+            () = reports.changed() => due = Instant::now(),
+            () = clock_watch.changed() => due = Instant::now(),
+            () = &mut lock_due => {
                 if daemon.poll_lock(std::time::Instant::now()).await {
                     due = Instant::now();
                 }
+                lock_due.set(daemon.wait_for_lock());
             }
             () = sleep_until(due) => {
                 if let Some(forward_jump) = clock.forward_jump(ClockOffset::read()) {
                     tracing::info!("the clock jumped forward by {} s; restarting sessions", forward_jump.as_secs());
                     daemon.clock_jumped().await;
                 }
-                let tick_start = since_boot();
-                if tick_start > awake_until {
+                let (started, booted_for) = (Instant::now(), since_boot());
+                let (last_started, last_booted_for, planned) = last_tick;
+                let awake = planned.min(started - last_started);
+                if booted_for > last_booted_for + awake + SUSPEND_THRESHOLD {
                     tracing::info!("resumed from suspend; probing peers");
                     daemon.slept();
                 }
                 let after = daemon.tick(std::time::Instant::now()).await;
                 // The machine may also be suspended during the tick.
-                (due, awake_until) = (Instant::now() + after, tick_start + after + SUSPEND_THRESHOLD);
+                (due, last_tick) = (Instant::now() + after, (started, booted_for, after));
+                daemon.signal_change(std::time::Instant::now()).await;
             }
         }
     };
@@ -180,6 +191,7 @@ fn spawn_connection(
     permits: &Arc<Semaphore>,
     requests: &mpsc::Sender<PendingRequest>,
     counters: &Counters,
+    monitor: &Monitor,
 ) {
     if !local::is_authorized(&stream) {
         tracing::warn!(
@@ -195,13 +207,22 @@ fn spawn_connection(
         );
         return;
     };
-    let (requests, counters) = (requests.clone(), counters.clone());
+    let (requests, counters, monitor) = (requests.clone(), counters.clone(), monitor.clone());
     tokio::spawn(async move {
+        let mut has_checked_health = false;
         // No idle timeout: the control daemon is silent while nothing changes.
         let served = local::serve(stream, Duration::MAX, |request| {
-            dispatch_request(request, requests.clone(), counters.clone())
+            has_checked_health |= matches!(&request, Request::Status(it) if it.is_health_check);
+            dispatch_request(request, requests.clone(), counters.clone(), &monitor)
         });
-        if let Err(error) = served.await {
+        let served = served.await;
+        if has_checked_health {
+            monitor.end();
+        }
+        // A client that waits for a change may be gone by then.
+        if let Err(error) = served
+            && !matches!(&error, LocalError::Io(it) if it.kind() == ErrorKind::BrokenPipe)
+        {
             tracing::warn!(
                 "a connection to cvland's control socket failed: {error}; cvlan-ctrl reconnects \
                  automatically, and you can repeat a cvlancli command that failed"
@@ -215,9 +236,17 @@ async fn dispatch_request(
     request: Request,
     requests: mpsc::Sender<PendingRequest>,
     counters: Counters,
+    monitor: &Monitor,
 ) -> Reply {
-    // cvlan-ctrl polls without peers every second. All other status requests come from users and
-    // need current counters.
+    match &request {
+        Request::WaitForChange(()) => {
+            monitor.wait_for_change().await;
+            return Reply::Done(());
+        }
+        Request::Status(query) if query.is_tick => tick::fire(),
+        _ => {}
+    }
+    // Most health checks of cvlan-ctrl omit the peers. All other status requests need current counters.
     let needs_counters = matches!(&request, Request::Status(question) if !question.without_peers);
     if let Some(forwarder) = counters.forwarder.filter(|_| needs_counters) {
         forwarder.wait_for_reading().await;

@@ -79,6 +79,7 @@ impl<T: Tunnel> Daemon<T> {
             blocks_lan: self.blocks_lan(),
             exits: self.exit_statuses(),
             protects_ssh_identity: true,
+            signals_changes: self.signals_changes(),
             ssh: Some(self.ssh_report()),
             lock_report: Some(self.lock_report()),
             lock: self.lock_status(!question.without_peers),

@@ -1,6 +1,7 @@
 //! Tests the daemon against a fake tunnel that only records its configuration.
 
 mod deltas;
+mod monitor;
 
 use super::*;
 use cvlan_base::id::{TenantId, TokenId};

@@ -13,7 +13,7 @@ mod watch;
 
 pub use admission::Admission;
 pub use syntax::{LockFile, PeerLine, format_prefixes};
-pub use watch::{LockWatch, POLL_INTERVAL};
+pub use watch::LockWatch;
 
 use anyhow::{Context, Result, ensure};
 use ipnet::IpNet;

@@ -1,13 +1,15 @@
-//! Follows the lock file. It polls, because the file, its directory and the target of a link can all appear later.
+//! Follows the lock file. The file, its directory and the target of a link can all appear later.
 
 use super::{LockFile, may_exist, read_trusted};
+use cvlan_system::changes::wait_for_file;
 use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
-pub const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// The delay before a poll. It lets an editor finish, and applies by itself to a file that cannot be watched.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// An editor may rename the file before it writes the new one. That must not unlock the machine.
 const ABSENCE_MIN: Duration = Duration::from_millis(400);
 /// A failed read may succeed later without a change of the file.
@@ -23,7 +25,7 @@ pub struct LockWatch {
     absent_since: Option<Instant>,
 }
 
-#[derive(PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 struct Stamp {
     inode: u64,
     changed: [i64; 2],
@@ -52,6 +54,18 @@ impl LockWatch {
     /// `None` while the machine is not locked.
     pub fn current(&self) -> Option<&Arc<LockFile>> {
         self.current.as_ref()
+    }
+
+    /// Returns when [`Self::poll`] is due.
+    pub fn wait(&self) -> impl Future<Output = ()> + use<> {
+        let (path, known) = (self.path.clone(), self.stamps);
+        let is_settled = self.retry_at.is_none() && !known.iter().flatten().any(|it| it.is_recent);
+        async move {
+            if is_settled {
+                wait_for_file(&path, || stamps(&path) != known).await;
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
     }
 
     /// Returns true if the lock has changed.

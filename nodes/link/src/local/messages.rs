@@ -56,6 +56,9 @@ pub enum Request {
     /// Remove these totals from the unsent ones. Returns [`Reply::Done`].
     #[prost(message, tag = "8")]
     FlowsDelivered(FlowReports),
+    /// Wait until the status differs from that of the last health check. Returns [`Reply::Done`].
+    #[prost(message, tag = "9")]
+    WaitForChange(()),
 }
 
 /// A daemon's reply.
@@ -105,7 +108,7 @@ impl Reply {
 /// A client's frame. The request is absent if it comes from a newer version.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct RequestFrame {
-    #[prost(oneof = "Request", tags = "1, 2, 3, 4, 5, 6, 7, 8")]
+    #[prost(oneof = "Request", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9")]
     pub request: Option<Request>,
 }
 
@@ -146,6 +149,12 @@ pub struct StatusQuery {
     /// The control daemon confirms that it receives changes from a controller.
     #[prost(bool, tag = "2")]
     pub is_synced: bool,
+    /// The control daemon, from 0.7 on, checks the health. The next check may take until the next tick.
+    #[prost(bool, tag = "3")]
+    pub is_health_check: bool,
+    /// The control daemon's periodic work is running, so the data daemon should do its own.
+    #[prost(bool, tag = "4")]
+    pub is_tick: bool,
 }
 
 /// The input of a proof; see `cvlan_base::token::registration::compute_proof`.
@@ -339,6 +348,9 @@ pub struct Status {
     /// As in [`v1::Health`].
     #[prost(string, repeated, tag = "43")]
     pub silent_dns_servers: Vec<String>,
+    /// [`Request::WaitForChange`] can replace polling. A daemon before 0.7 does not set this.
+    #[prost(bool, tag = "44")]
+    pub signals_changes: bool,
 }
 
 /// One of several selected exit nodes.

@@ -156,11 +156,17 @@ impl Client {
     /// Sends a request and waits for the reply. An error reply becomes [`LocalError::Rejected`].
     /// After any other error, the connection is unusable.
     pub async fn call(&mut self, request: Request) -> Result<Reply, LocalError> {
-        let call = async {
-            write(&mut self.stream, &RequestFrame { request: Some(request) }).await?;
-            read::<ReplyFrame>(&mut self.stream).await
-        };
-        match timeout(CALL_TIMEOUT, call).await.unwrap_or(Err(LocalError::Timeout))? {
+        timeout(CALL_TIMEOUT, self.exchange(request)).await.unwrap_or(Err(LocalError::Timeout))
+    }
+
+    /// Sends [`Request::WaitForChange`], which has no timeout.
+    pub async fn wait_for_change(&mut self) -> Result<(), LocalError> {
+        self.exchange(Request::WaitForChange(())).await.map(drop)
+    }
+
+    async fn exchange(&mut self, request: Request) -> Result<Reply, LocalError> {
+        write(&mut self.stream, &RequestFrame { request: Some(request) }).await?;
+        match read::<ReplyFrame>(&mut self.stream).await? {
             Some(ReplyFrame { reply: Some(Reply::Error(ErrorReply { code, detail })) }) => {
                 Err(LocalError::Rejected { code, detail })
             }

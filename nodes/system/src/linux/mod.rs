@@ -5,6 +5,7 @@ use std::os::fd::OwnedFd;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
+mod clock_watch;
 mod conntrack;
 mod deferred_rules;
 mod dns_device;
@@ -40,10 +41,11 @@ mod tun_keeper;
 mod upstream;
 mod watch;
 
+pub use clock_watch::ClockWatch;
 pub use conntrack::{answered_connections, delete_connections, is_tracking_connections};
 pub use dns_device::QueryDevice;
 pub use dns_rules::{CaptureRouting, RESPONSE_MARK, UNCAPTURED_MARK};
-pub use file_watch::FileWatch;
+pub use file_watch::{FileWatch, wait_for_file};
 pub use forwarding::{forwarding_set, is_forwarding, is_forwarding_from};
 pub use forwarding_rules::confine_forwarding;
 pub(crate) use host_routes::read_host_routes;

@@ -2,18 +2,16 @@
 
 use super::readable;
 use crate::network_watch::NetworkWatch;
+use crate::tick::{self, Deadline};
 use rustix::net::{AddressFamily, RecvFlags, SocketFlags, SocketType, netlink};
 use std::io;
 use std::os::fd::OwnedFd;
 use std::time::Duration;
 use tokio::io::unix::AsyncFd;
-use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio::time::{Instant, sleep_until};
 
 /// Debounce time, because an interface that comes up causes several messages.
 const DEBOUNCE: Duration = Duration::from_millis(300);
-/// Fallback poll interval. Name servers change without a kernel notification, and some systems have
-/// no netlink.
-const POLL_INTERVAL: Duration = Duration::from_secs(30);
 /// Multicast groups of rtnetlink(7): links, IPv4 and IPv6 addresses.
 pub(super) const ADDRESSES: u32 = 0x1 | 0x10 | 0x100;
 /// Multicast groups for routes and rules.
@@ -24,10 +22,10 @@ const SYSCTLS: u32 = 0x80_0000;
 /// A subscription to the kernel's network notifications.
 pub struct Watch {
     socket: Option<AsyncFd<OwnedFd>>,
-    /// When to check next.
-    due: Instant,
-    /// True if a change is pending; otherwise `due` is the next regular poll.
-    changed: bool,
+    /// Name servers change without a kernel notification, and some systems have no netlink.
+    poll: Deadline,
+    /// When the pending change is reported.
+    due: Option<Instant>,
 }
 
 impl Watch {
@@ -35,7 +33,7 @@ impl Watch {
         let socket = subscribe(groups).and_then(readable).inspect_err(
             |error| tracing::debug!(%error, "rtnetlink is unavailable; falling back to polling"),
         );
-        Self { socket: socket.ok(), due: Instant::now() + POLL_INTERVAL, changed: false }
+        Self { socket: socket.ok(), poll: Deadline::after(tick::INTERVAL), due: None }
     }
 }
 
@@ -49,15 +47,20 @@ impl NetworkWatch for Watch {
     }
 
     async fn changed(&mut self) {
-        if let (Some(socket), false) = (&self.socket, self.changed) {
-            match timeout_at(self.due, drain(socket)).await {
-                Ok(Ok(())) => (self.due, self.changed) = (Instant::now() + DEBOUNCE, true),
-                Ok(Err(_)) => self.socket = None,
-                Err(_) => {}
+        if let (Some(socket), None) = (&self.socket, self.due) {
+            tokio::select! {
+                drained = drain(socket) => match drained {
+                    Ok(()) => self.due = Some(Instant::now() + DEBOUNCE),
+                    Err(_) => self.socket = None,
+                },
+                () = self.poll.wait() => {}
             }
         }
-        sleep_until(self.due).await;
-        (self.due, self.changed) = (Instant::now() + POLL_INTERVAL, false);
+        match self.due {
+            Some(due) => sleep_until(due).await,
+            None => self.poll.wait().await,
+        }
+        (self.poll, self.due) = (Deadline::after(tick::INTERVAL), None);
     }
 }
 
@@ -95,9 +98,9 @@ mod tests {
 
     #[tokio::test]
     async fn polls_periodically_without_messages() {
-        let soon = Instant::now() + Duration::from_millis(10);
-        let mut watch = Watch { socket: None, due: soon, changed: false };
+        let poll = Deadline::after(Duration::from_millis(10));
+        let mut watch = Watch { socket: None, poll, due: None };
         watch.changed().await;
-        assert!(watch.due >= soon + POLL_INTERVAL && !watch.changed);
+        assert!(poll.is_over() && !watch.poll.is_over() && watch.due.is_none());
     }
 }

@@ -12,17 +12,18 @@ use cvlan_dns::{Resolvers, Server, SocketOptions, Source};
 use cvlan_link::local::Warning;
 use cvlan_system::dns_capture::{CaptureRoutes, CaptureRouting, QuerySource, UNCAPTURED_MARK};
 use cvlan_system::interfaces::{
-    Interfaces, NameServerWatch, first_name_server, host_addresses, name_servers,
+    Interfaces, NameServerWatch, first_name_server, host_addresses, name_servers, search_domains,
 };
 use cvlan_system::network_watch::{NetworkWatch, Watch};
 use cvlan_system::routing::MARK;
+use cvlan_system::tick::Deadline;
 use ipnet::IpNet;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep_until};
 
 const PORT: u16 = 53;
 
@@ -42,6 +43,8 @@ pub(crate) struct CaptureReport {
     pub upstream: Vec<SocketAddr>,
     /// The container networks whose queries are captured.
     pub containers: Vec<IpNet>,
+    /// A change makes the daemon update the names that bypass an exit node.
+    pub search_domains: Vec<String>,
     pub warnings: Vec<Warning>,
 }
 
@@ -69,7 +72,7 @@ impl Capture {
                 self.reconcile(&state).await;
                 let due = self.probes.iter().flatten().map(|probe| probe.due).min();
                 tokio::select! {
-                    () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => {}
+                    () = due.unwrap_or(Deadline::after(Duration::ZERO)).wait(), if due.is_some() => {}
                     () = network.changed() => {}
                     () = files.changed() => {}
                 }
@@ -113,6 +116,7 @@ impl Capture {
         let mut report = CaptureReport {
             has_local_resolver: plan.has_local_resolver,
             upstream,
+            search_domains: search_domains(),
             containers: host.containers.iter().map(|(_, network)| *network).collect(),
             ..CaptureReport::default()
         };
@@ -153,7 +157,7 @@ impl Capture {
             let _ = self.routing.set(&CaptureRoutes::default(), ipv6);
             return Ok(false);
         };
-        let is_due = |last: &ProbeResult| last.target != target || last.due <= Instant::now();
+        let is_due = |last: &ProbeResult| last.target != target || last.due.is_over();
         if last.as_ref().is_none_or(is_due) {
             let is_verified = last.as_ref().is_some_and(|last| last.error.is_none());
             let responder = &self.responder;

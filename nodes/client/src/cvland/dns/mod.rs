@@ -28,7 +28,6 @@ use cvlan_dns::{Resolvers, Role, Server, Settings};
 use cvlan_link::local::{DnsStatus, Warning};
 use cvlan_link::network_map::SharedMap;
 use cvlan_system::dns_capture::CaptureRouting;
-use cvlan_system::heartbeat::monitor_runtime;
 use cvlan_tunnel::{AcceptedRoutes, HostNetwork, Tunnel};
 use ipnet::IpNet;
 use responder::Responder;
@@ -93,7 +92,6 @@ impl<T: Tunnel> Daemon<T> {
     /// end after the daemon is dropped.
     pub fn start_dns(&mut self, mode: NamesMode) -> io::Result<JoinSet<()>> {
         let (responder, runtime) = Responder::start(self.dns.server.clone())?;
-        runtime.spawn(monitor_runtime("DNS"));
         let responder = Arc::new(responder);
         self.tunnel.dns_hook_set(responder.clone());
         let capture = Capture {

@@ -1,12 +1,13 @@
 //! A self-test of the capture. A host firewall or another program's NAT rule can drop the captured queries
 //! or their replies, and the machine would then resolve no name at all.
 
+use cvlan_system::tick::Deadline;
 use socket2::SockRef;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::time::Duration;
 use tokio::net::UdpSocket;
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 
 /// Shorter than a DNS header, so a real server ignores it.
 const PAYLOAD: &[u8] = b"cvlan-probe";
@@ -28,7 +29,7 @@ pub(super) enum Outcome {
 
 pub(super) struct ProbeResult {
     /// When the next probe is due, and the delay that led to that time.
-    pub due: Instant,
+    pub due: Deadline,
     delay: Duration,
     pub target: IpAddr,
     pub error: Option<String>,
@@ -51,7 +52,7 @@ impl ProbeResult {
                 }
             },
         };
-        Self { due: Instant::now() + delay, delay, target, error }
+        Self { due: Deadline::after(delay), delay, target, error }
     }
 }
 

@@ -5,12 +5,13 @@ use super::flood::FloodDetector;
 use super::plan::CapturePlan;
 use super::probe;
 use cvlan_dns::{Handled, Server};
+use cvlan_system::heartbeat::monitored_runtime;
 use cvlan_tunnel::{DevicePort, DnsFlow, DnsHook};
 use parking_lot::RwLock;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use tokio::runtime::{Builder, Handle};
+use tokio::runtime::Handle;
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 
 /// Maximum number of packets that wait for the server. Clients repeat dropped queries.
@@ -31,7 +32,7 @@ pub(super) struct Responder {
 impl Responder {
     /// Also returns the runtime of its thread.
     pub fn start(server: Server) -> io::Result<(Self, Handle)> {
-        let runtime = Builder::new_current_thread().enable_all().build()?;
+        let runtime = monitored_runtime("DNS")?;
         let handle = runtime.handle().clone();
         let (packets, queue) = channel(PACKETS_MAX);
         let (plan, received, dropped, echoes, flood, port) = <_>::default();

@@ -29,6 +29,7 @@ use cvlan_link::store::LeftEpochs;
 use cvlan_link::tls;
 use cvlan_system::interfaces::Interfaces;
 use cvlan_system::network_watch::{NetworkWatch, Watch};
+use cvlan_system::tick;
 use cvlan_tunnel::{PublicKey as WgKey, RelayInbox, RelayPort};
 use selector::Selector;
 use std::convert::Infallible;
@@ -409,7 +410,7 @@ async fn write(
     loop {
         let mut next = tokio::select! {
             Some(packet) = outgoing.recv() => Some(packet),
-            () = sleep(Duration::from_millis(KEEPALIVE_INTERVAL_MS)) => {
+            () = tick::sleep(Duration::from_millis(KEEPALIVE_INTERVAL_MS)) => {
                 Frame::KeepAlive.encode(&mut out);
                 None
             }

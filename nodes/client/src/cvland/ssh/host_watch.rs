@@ -5,6 +5,7 @@
 use crate::ssh::{CHECK_PORTS, HostCheck, LISTENER_PORT, consent};
 use cvlan_base::policy::ssh_grant::SSH_PORT;
 use cvlan_link::network_map::SharedMap;
+use cvlan_system::changes::wait_for_file;
 use cvlan_system::tcp_sockets::tcp_listeners;
 use ipnet::IpNet;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -74,6 +75,9 @@ impl HostWatch {
             loop {
                 polled.update(false).await;
                 sleep(POLL_INTERVAL).await;
+                if *polled.state.borrow() == HostState::Unchecked {
+                    wait_for_file(consent::FILE.as_ref(), || consent::read().is_some()).await;
+                }
             }
         });
         host

@@ -14,6 +14,7 @@ use cvlan_base::policy::ssh_grant::{SSH_PORT, SshTargets};
 use cvlan_link::network_map::{MapPeer, NetworkMap, PeerKind, SharedMap};
 use cvlan_proto::v1;
 use cvlan_system::tcp_sockets::{TcpEnds, is_local_client};
+use cvlan_system::tick;
 use cvlan_tunnel::{IdentHook, IdentKind, IdentMessage, IdentPort, PublicKey, SshFlow};
 use ipnet::IpNet;
 use parking_lot::Mutex;
@@ -41,22 +42,31 @@ const SLOW_QUERIES_MAX: usize = 256;
 const LOOKUPS_MAX: usize = 1_024;
 const HELD_SYNS_MAX: usize = 256;
 
-/// `cvlan-ctrl` renews the lease every second.
+/// A `cvlan-ctrl` before 0.7 renews the lease every second. A later one holds it from tick to tick.
 const SYNC_LEASE: Duration = Duration::from_secs(3);
 
 type Nonce = [u8; 16];
 
-/// The time at which the network map was last known to be current.
+/// The time until which the network map counts as current.
 #[derive(Clone, Default)]
 pub struct SyncLease(Arc<Mutex<Option<Instant>>>);
 
 impl SyncLease {
     pub fn renew(&self) {
-        *self.0.lock() = Some(Instant::now());
+        *self.0.lock() = Some(Instant::now() + SYNC_LEASE);
+    }
+
+    /// The holder must call [`Self::shorten`] when it loses its controller, or exits.
+    pub fn hold(&self) {
+        *self.0.lock() = Some(Instant::now() + tick::INTERVAL + SYNC_LEASE);
+    }
+
+    pub fn shorten(&self) {
+        self.0.lock().iter_mut().for_each(|end| *end = (Instant::now() + SYNC_LEASE).min(*end));
     }
 
     fn is_valid(&self) -> bool {
-        self.0.lock().is_some_and(|renewed| renewed.elapsed() < SYNC_LEASE)
+        self.0.lock().is_some_and(|end| Instant::now() < end)
     }
 }
 
@@ -366,6 +376,12 @@ mod tests {
             assert!(!ident.could_log_in(flow));
             sleep(SYNC_LEASE).await;
             assert_eq!(ident.could_log_in(flow), is_held, "after the lease");
+            ident.sync_lease.hold();
+            sleep(tick::INTERVAL / 2).await;
+            assert!(!ident.could_log_in(flow));
+            ident.sync_lease.shorten();
+            sleep(SYNC_LEASE).await;
+            assert_eq!(ident.could_log_in(flow), is_held, "after the loss of the controller");
         }
     }
 

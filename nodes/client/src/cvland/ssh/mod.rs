@@ -23,7 +23,8 @@ use cvlan_system::packet_filter::{FilterTable, PacketFilter, TableWatch};
 use cvlan_system::tcp_sockets::{TcpEnds, find_round_trip};
 use cvlan_tunnel::{Lock, SshFlow, Tunnel};
 use host_watch::{HostState, HostWatch};
-use ident::{Ident, Sockets, SyncLease, find_targets, find_voucher};
+pub(super) use ident::SyncLease;
+use ident::{Ident, Sockets, find_targets, find_voucher};
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::sync::{Arc, LazyLock};
@@ -43,7 +44,7 @@ pub(super) struct SshHandle {
     pub sync_lease: SyncLease,
     /// Has the machine's lock. It is also notified after a change of the map.
     map_changed: watch::Sender<Option<Arc<Lock>>>,
-    state: watch::Sender<RedirectState>,
+    pub state: watch::Sender<RedirectState>,
 }
 
 impl SshHandle {

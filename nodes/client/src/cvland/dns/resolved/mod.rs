@@ -16,6 +16,7 @@ use cvlan_proto::v1;
 use cvlan_system::interfaces::first_name_server;
 use cvlan_system::network_watch::{NetworkWatch, Watch};
 use cvlan_system::resolved::{self, LinkDns, ResolvedError};
+use cvlan_system::tick::Deadline;
 use cvlan_tunnel::Tunnel;
 use domains::{link_domains, reverse_zones};
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -23,7 +24,7 @@ use std::net::IpAddr;
 use std::path::Path;
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::sleep;
 
 /// Interval between checks of resolved's settings. A network manager may reset them at any time.
 const CHECK_INTERVAL: Duration = Duration::from_secs(15);
@@ -199,12 +200,13 @@ async fn follow(
     mut map: watch::Receiver<NetworkMap>,
     warnings: watch::Sender<Vec<Warning>>,
 ) {
-    let (mut network, mut check_at, mut retry_delay) = (Watch::new(), Instant::now(), RETRY_DELAY);
+    let (mut network, mut check_at, mut retry_delay) =
+        (Watch::new(), Deadline::after(Duration::ZERO), RETRY_DELAY);
     let mut is_running = false;
     loop {
         let is_check = tokio::select! {
             biased;
-            () = sleep_until(check_at) => true,
+            () = check_at.wait() => true,
             () = network.changed() => true,
             Ok(()) = state.changed() => true,
             Ok(()) = capture.changed() => true,
@@ -216,7 +218,7 @@ async fn follow(
         let is_reachable = capture.borrow().has_ipv4;
         let current = state.borrow_and_update().clone().filter(|_| is_reachable);
         if is_check {
-            check_at = Instant::now() + CHECK_INTERVAL;
+            check_at = Deadline::after(CHECK_INTERVAL);
             // A host with many sockets has a long list, so it is not read on every change of the map.
             is_running = resolved::is_running();
         }
@@ -236,7 +238,7 @@ async fn follow(
             tokio::spawn(guard.release(link.ifname.clone(), link.port, is_running));
         }
         if result.is_err() {
-            check_at = Instant::now() + retry_delay;
+            check_at = Deadline::after(retry_delay);
             retry_delay = CHECK_INTERVAL.min(retry_delay * 2);
         } else {
             retry_delay = RETRY_DELAY;
