@@ -10,6 +10,11 @@ const SEARCH_INTERVAL: Duration = Duration::from_secs(10);
 /// The same once the peer has been absent from the relay for a while, and is probably switched off.
 const SLOW_SEARCH_INTERVAL: Duration = Duration::from_secs(300);
 const SLOW_SEARCH_AFTER: Duration = Duration::from_secs(600);
+/// Both machines have noticed the loss of the controllers by now. If their pings have not met, a NAT that tracks
+/// unsolicited packets may have chosen another port.
+const PING_PAUSES_AFTER: Duration = Duration::from_secs(90);
+/// Such a NAT forgets a packet after 30 seconds. The two sides pause for different times, so each is first in turn.
+const PING_PAUSES: [Duration; 2] = [Duration::from_secs(50), Duration::from_secs(70)];
 
 impl PeerPath {
     /// Returns `None` while a TCP relay reaches the peer.
@@ -51,6 +56,7 @@ impl PeerPath {
     pub(super) fn resume_searches(&mut self, now: Instant) {
         self.direct.iter_mut().for_each(|direct| direct.is_dormant = false);
         self.next_former_ping = self.former_endpoint.map(|_| now);
+        self.last_reached = Some(now);
         if self.has_used_udp_relay
             && self.udp_relay().is_none()
             && let Some(path) = self.open_relay_path(now)
@@ -64,10 +70,16 @@ impl PeerPath {
         if self.next_former_ping.take_if(|at| *at <= now).is_some()
             && let Some((at, interval)) = self.former_endpoint.zip(self.search_interval(now))
         {
-            self.next_former_ping = Some(now + interval);
-            if self.direct.is_none() {
-                self.ping(at, context);
+            match self.direct {
+                Some(_) => self.last_reached = Some(now),
+                None => self.ping(at, context),
             }
+            let [short, long] = PING_PAUSES;
+            let pause = match self.last_reached {
+                Some(at) if within(now, at, PING_PAUSES_AFTER) => interval,
+                _ => interval.max(if self.invites_first { short } else { long }),
+            };
+            self.next_former_ping = Some(now + pause);
         }
     }
 }

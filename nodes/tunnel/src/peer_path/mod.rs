@@ -133,6 +133,8 @@ pub(crate) struct PeerPath {
     /// The endpoint of the latest direct path, and when to ping it if that path is lost.
     former_endpoint: Option<SocketAddr>,
     next_former_ping: Option<Instant>,
+    /// When the relay or the direct path last reached the peer, as of those pings.
+    last_reached: Option<Instant>,
     /// The MTU state of the direct path.
     mtu: PathMtu,
     alternate: Option<AlternatePath>,
@@ -180,6 +182,7 @@ impl PeerPath {
             direct: None,
             former_endpoint: None,
             next_former_ping: None,
+            last_reached: None,
             mtu: PathMtu::default(),
             alternate: None,
             relay_path: None,

@@ -284,6 +284,22 @@ fn idle_pair_reopens_its_path_when_both_have_lost_the_controllers() {
 }
 
 #[test]
+fn idle_pair_reopens_its_path_although_one_nat_remaps_on_early_pings() {
+    for (remapping, delay_s) in [0, 1].into_iter().flat_map(|n| [1, 15, 40, 75].map(|s| (n, s))) {
+        let mut lab = Lab::new([PortRestricted; 2]);
+        lab.machines[remapping].tracks_unsolicited = true;
+        lab.run(5 * S);
+        lab.count_idle_messages();
+        lab.relay = false;
+        lab.machines[0].paths.relay_set(false, lab.now);
+        lab.advance(delay_s * S);
+        lab.machines[1].paths.relay_set(false, lab.now);
+        lab.advance(360 * S);
+        assert!(lab.is_direct(), "machine {remapping}, {delay_s} s");
+    }
+}
+
+#[test]
 fn idle_pair_reaches_a_forwarded_port_although_the_relay_has_failed_unnoticed() {
     let mut lab = Lab::new([PortRestricted, FullCone]);
     lab.run(5 * S);

@@ -59,6 +59,8 @@ const RESTART_GRACE: Duration = Duration::from_secs(10);
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Size of a write batch and of the read buffer, in bytes.
 const BATCH_BYTES: usize = 32 << 10;
+/// A relay that sends nothing for this long after a keepalive counts as hung.
+const ECHO_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The relays that carry packets while a peer has no direct path.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -175,11 +177,16 @@ impl Connector {
 
         let relays = &mut self.relays;
         let (offers, lists) = OfferList::new();
+        let own_key = PublicKey::from(&dialler.key).to_bytes();
+        let keepalives = Keepalives::default();
         let traffic = async {
             tokio::select! {
-                disconnect = read(&mut reader, &mut buffer, inbox, offers, &dialler.status_changed) => disconnect,
+                disconnect = read(&mut reader, &mut buffer, inbox, offers, &dialler.status_changed, &keepalives) => disconnect,
                 never = follow_offers(lists, inbox, dialler) => match never {},
-                why = write(writer, outgoing) => Disconnect::Broken { why, after: Duration::ZERO },
+                why = write(writer, outgoing, own_key, &keepalives) => {
+                    Disconnect::Broken { why, after: Duration::ZERO }
+                }
+                why = keepalives.run() => Disconnect::Broken { why, after: Duration::ZERO },
                 () = address_lost(ends.own) => {
                     let why = "this machine moved to another network".to_owned();
                     Disconnect::Broken { why, after: Duration::ZERO }
@@ -351,6 +358,7 @@ async fn read(
     inbox: &RelayInbox,
     mut offers: OfferList,
     status_changed: &Notify,
+    keepalives: &Keepalives,
 ) -> Disconnect {
     let broken = |why: String| Disconnect::Broken { why, after: Duration::ZERO };
     loop {
@@ -380,7 +388,7 @@ async fn read(
         buffer.reserve(BATCH_BYTES);
         match reader.read_buf(buffer).await {
             Ok(0) => return broken("it closed the connection".to_owned()),
-            Ok(_) => {}
+            Ok(_) => keepalives.received.notify_waiters(),
             Err(error) => return broken(error.to_string()),
         }
     }
@@ -401,19 +409,39 @@ async fn drain(mut reader: ReadHalf<Stream>, mut buffer: BytesMut, inbox: RelayI
     }
 }
 
-/// Writes outgoing packets, and keepalives while idle. Returns the reason it stopped.
+/// Idle pairs depend on the relay, and the kernel of a hung controller still acknowledges data. So a keepalive is an
+/// empty packet to this machine itself, which relays of every version return.
+#[derive(Default)]
+struct Keepalives {
+    due: Notify,
+    received: Notify,
+}
+
+impl Keepalives {
+    /// Returns once the relay has hung.
+    async fn run(&self) -> String {
+        loop {
+            tick::sleep(Duration::from_millis(KEEPALIVE_INTERVAL_MS)).await;
+            self.due.notify_one();
+            if timeout(ECHO_TIMEOUT, self.received.notified()).await.is_err() {
+                return "it does not respond".to_owned();
+            }
+        }
+    }
+}
+
+/// Writes outgoing packets and keepalives. Returns the reason it stopped.
 async fn write(
     mut writer: WriteHalf<Stream>,
     outgoing: &mut mpsc::Receiver<(WgKey, Bytes)>,
+    own_key: WgKey,
+    keepalives: &Keepalives,
 ) -> String {
     let mut out = BytesMut::with_capacity(BATCH_BYTES);
     loop {
         let mut next = tokio::select! {
             Some(packet) = outgoing.recv() => Some(packet),
-            () = tick::sleep(Duration::from_millis(KEEPALIVE_INTERVAL_MS)) => {
-                Frame::KeepAlive.encode(&mut out);
-                None
-            }
+            () = keepalives.due.notified() => Some((own_key, Bytes::new())),
         };
         while let Some((to, packet)) = next.take() {
             Frame::Send { to, packet }.encode(&mut out);
