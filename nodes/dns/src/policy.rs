@@ -361,7 +361,7 @@ impl Policy {
     /// The servers whose failure concerns others. A machine may be in a network that blocks those outside the tunnel.
     pub fn shared_servers(&self) -> BTreeMap<SocketAddr, SharedServer> {
         let is_gateway = self.settings.role == Role::Gateway;
-        let resolvers = is_gateway.then(|| self.settings.resolvers.list()).unwrap_or_default();
+        let resolvers = if is_gateway { self.settings.resolvers.list() } else { Vec::new() };
         let resolver = |server| (server, SharedServer { domain: ROOT.to_owned(), own: None });
         let mut shared = BTreeMap::from_iter(resolvers.into_iter().map(resolver));
 

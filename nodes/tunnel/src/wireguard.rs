@@ -699,8 +699,10 @@ impl Running {
             let due = samples.iter().filter(is_due).chain(samples.iter().filter(is_other));
             lost.extend(due.map(|sample| sample.key).take(CHECKED_PEERS_MAX));
         }
-        if !lost.is_empty() {
-            plane.initiate(lost.into_iter());
+        match lost.is_empty() {
+            // The control thread reads the clock again, which may have jumped.
+            true => plane.wake(),
+            false => plane.initiate(lost.into_iter()),
         }
         if moved {
             // `peer_path` notifies the other peers.

@@ -11,7 +11,8 @@
 
 use crate::bounds::InBounds;
 use crate::packet::{Volume, flow};
-use foldhash::fast::RandomState;
+// With some seeds, the fast variant puts consecutive ports into few slots.
+use foldhash::quality::RandomState;
 use std::hash::{BuildHasher, Hasher};
 use std::sync::OnceLock;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
