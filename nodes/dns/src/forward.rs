@@ -1,16 +1,16 @@
 //! Sends a query to the servers of its [`Plan`], one after another.
 
 use crate::admission::{Admission, Permit};
+use crate::plan::{Attempt, Kind, Path, Plan};
 use crate::server_watch::{Probe, ServerWatch};
-use crate::sockets::{SentQuery, SentStream, SocketOptions, Sockets};
-use crate::transport::{Protocol, Request, Transport, is_response};
+use crate::sockets::{SentQuery, SentStream, Sockets};
+use crate::transport::{Protocol, Request, is_response};
 use domain::base::iana::Rcode;
 use domain::base::{Header, Message};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
@@ -28,59 +28,6 @@ const SILENCE_LIFETIME: Duration = Duration::from_secs(10);
 const LOOP_DEPTH_MAX: usize = 16;
 /// After these responses the next server is tried, as in glibc.
 const FAILURES: [Rcode; 3] = [Rcode::SERVFAIL, Rcode::NOTIMP, Rcode::REFUSED];
-
-/// How a query reaches a server.
-#[derive(Clone)]
-pub(crate) enum Path {
-    /// A socket of the kernel.
-    Socket(SocketOptions),
-    /// A transport, with the source address.
-    Transport(Arc<dyn Transport>, Option<IpAddr>),
-}
-
-/// Why a server is in a plan.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
-    /// The client addressed its query to it.
-    Asked,
-    /// One of the host's resolvers.
-    Resolver,
-    /// A server of a split DNS domain.
-    Split,
-    /// A resolver on this machine, whose own queries may arrive here.
-    LocalResolver,
-    /// A split DNS server on this machine, which may be the sender of the query.
-    LocalSplit,
-    Exit,
-}
-
-/// One server to try.
-#[derive(Clone)]
-pub(crate) struct Attempt {
-    pub server: SocketAddr,
-    pub path: Path,
-    pub kind: Kind,
-}
-
-/// The servers to try, in order.
-pub(crate) struct Plan(pub Vec<Attempt>);
-
-impl Plan {
-    /// Returns true if the client must see what it would see without this server, even silence.
-    pub fn is_transparent(&self) -> bool {
-        matches!(self.0.as_slice(), [Attempt { kind: Kind::Asked, .. }])
-    }
-
-    /// The server and the socket's options, if the plan is transparent and needs only a socket.
-    fn direct(&self) -> Option<(SocketAddr, &SocketOptions)> {
-        match self.0.as_slice() {
-            [Attempt { server, path: Path::Socket(options), kind: Kind::Asked }] => {
-                Some((*server, options))
-            }
-            _ => None,
-        }
-    }
-}
 
 /// The client of a pending query, and its first server.
 type Share = Option<(IpAddr, SocketAddr)>;

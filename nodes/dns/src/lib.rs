@@ -21,6 +21,7 @@ mod host;
 mod names;
 mod packet;
 mod packet_client;
+mod plan;
 mod policy;
 mod probe;
 mod reply;

@@ -2,9 +2,9 @@
 //! the client asked, or the host's resolvers.
 
 use crate::dns_only;
-use crate::forward::{Attempt, Kind, Path, Plan};
 use crate::names::{Lookup, ROOT, View, is_public_question};
 use crate::packet::{Origin, PORT};
+use crate::plan::{Attempt, Kind, Path, Plan};
 use crate::reply::{Query, Unsupported, error};
 use crate::resolvers::Resolvers;
 use crate::server_watch::SharedServer;

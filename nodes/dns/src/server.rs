@@ -1,7 +1,8 @@
 //! Connects packets, the policy and the forwarder.
 
-use crate::forward::{ASKED_TIMEOUT, Attempt, Forwarder, Kind, Pending, Plan, within};
+use crate::forward::{ASKED_TIMEOUT, Forwarder, Pending, within};
 use crate::packet::{Flow, Origin, Segment, is_query};
+use crate::plan::{Attempt, Kind, Plan};
 use crate::policy::{Decision, Policy, Remote, Role, Settings};
 use crate::reply::{MESSAGE_MAX, advertised_size, error, truncate_to_fit};
 use crate::resolvers::Resolvers;

@@ -3,7 +3,7 @@
 //! A machine always probes the split DNS servers that it hosts or routes. Any other server is probed from its first
 //! failed query until it responds, so an idle laptop sends nothing.
 
-use crate::forward::{Attempt, Path};
+use crate::plan::{Attempt, Path};
 use crate::reply::build_query;
 use domain::base::iana::Rtype;
 use parking_lot::Mutex;

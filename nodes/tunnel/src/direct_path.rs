@@ -33,6 +33,8 @@ const FASTER_PATHS_MAX: usize = 32;
 pub(crate) const VERIFY_TIMEOUT: Duration = Duration::from_secs(2);
 /// The loss of fewer packets proves nothing.
 const VERIFY_PACKETS_MIN: u32 = 8;
+/// Neither do fewer failed checks: the latest packets may be in flight.
+const FAILED_CHECKS_MIN: u32 = 3;
 
 /// Returns true if less than `limit` has passed since `at`.
 pub(crate) fn within(now: Instant, at: Instant, limit: Duration) -> bool {
@@ -95,7 +97,10 @@ pub(crate) struct DirectPath {
     peer_packets: Option<u32>,
     /// The last check has shown that packets arrive.
     is_verified: bool,
-    pub was_verified: bool,
+    /// WireGuard has passed in some direction.
+    pub has_worked: bool,
+    /// Number of checks since the count has last grown.
+    failed_checks: u32,
     /// When the first packet since the last check was sent.
     unchecked_since: Option<Instant>,
     /// When the oldest unanswered check was sent.
@@ -132,7 +137,8 @@ impl DirectPath {
             last_pong: now,
             peer_packets: pong.packets,
             is_verified: false,
-            was_verified: false,
+            has_worked: false,
+            failed_checks: 0,
             unchecked_since: None,
             checked_at: None,
             uncounted: None,
@@ -152,7 +158,9 @@ impl DirectPath {
     /// Returns true if the path has passed only pings for this long.
     pub fn drops_packets(&self, time: Duration) -> bool {
         self.uncounted.is_some_and(|(since, count)| {
-            !self.is_verified && count >= VERIFY_PACKETS_MIN && !within(self.last_pong, since, time)
+            self.failed_checks >= FAILED_CHECKS_MIN
+                && count >= VERIFY_PACKETS_MIN
+                && !within(self.last_pong, since, time)
         })
     }
 
@@ -196,6 +204,7 @@ impl DirectPath {
     /// Records a received WireGuard packet.
     pub fn record_packet(&mut self, now: Instant) {
         self.confirm(now);
+        self.has_worked = true;
     }
 
     pub fn record_pong(&mut self, pong: PathPong, now: Instant) {
@@ -208,9 +217,10 @@ impl DirectPath {
         if pong.packets.is_none() || pong.packets != before {
             // A packet that was sent after the ping may have overtaken it, so the next check needs a later one.
             (self.unchecked_since, self.checked_at, self.uncounted) = (None, None, None);
-            (self.is_verified, self.was_verified) = (true, true);
+            (self.is_verified, self.has_worked, self.failed_checks) = (true, true, 0);
         } else if self.checked_at.take_if(|at| *at + pong.round_trip <= now).is_some() {
             self.is_verified = false;
+            self.failed_checks += 1;
         }
     }
 
@@ -280,14 +290,17 @@ mod tests {
     }
 
     #[test]
-    fn one_uncounted_packet_does_not_end_a_path() {
-        for (sent, is_kept) in [(1, true), (VERIFY_PACKETS_MIN, false)] {
-            let now = Instant::now();
+    fn few_uncounted_packets_or_failed_checks_do_not_end_a_path() {
+        for (checks, packets, is_kept) in [(3, 1, true), (2, 100, true), (3, 3, false)] {
+            let mut now = Instant::now();
             let mut path = DirectPath::new(pong(5), now);
-            (0..sent).for_each(|_| path.record_sent(now));
-            path.record_pong(pong(5), now + VERIFY_TIMEOUT);
-
-            assert_eq!(path.drops_packets(VERIFY_TIMEOUT), !is_kept);
+            for _ in 0..checks {
+                (0..packets).for_each(|_| path.record_sent(now));
+                now += VERIFY_TIMEOUT;
+                assert_eq!(path.step(now), PathAction::Ping);
+                path.record_pong(pong(5), now);
+            }
+            assert_eq!(path.drops_packets(VERIFY_TIMEOUT), !is_kept, "{checks} x {packets}");
             assert!(path.is_suspect(now), "packets still take the relay too");
         }
     }

@@ -496,9 +496,9 @@ impl PeerPath {
         match &mut self.direct {
             Some(direct) if direct.endpoint == at => {
                 direct.record_pong(pong, now);
-                let timeout = if direct.was_verified { REVERIFY_TIMEOUT } else { VERIFY_TIMEOUT };
+                let timeout = if direct.has_worked { REVERIFY_TIMEOUT } else { VERIFY_TIMEOUT };
                 // Without a relay, a path that has worked is better than none.
-                if direct.drops_packets(timeout) && (has_relay || !direct.was_verified)
+                if direct.drops_packets(timeout) && (has_relay || !direct.has_worked)
                     || self.mtu.is_below_minimum() && has_relay
                 {
                     tracing::info!(%at, "this path passes pings but drops WireGuard packets");

@@ -1,7 +1,7 @@
 //! The choice of the upstream server, and its failures.
 
 use super::*;
-use crate::forward::Path;
+use crate::plan::Path;
 
 const EXIT: &str = "192.0.2.8";
 

@@ -1,7 +1,7 @@
 //! Floods, silent servers and loops.
 
 use super::*;
-use crate::forward::{Attempt, Kind, Path};
+use crate::plan::{Attempt, Kind, Path};
 use crate::tcp::{CONNECTIONS_MAX, Connections};
 use cvlan_testkit::until_true;
 use etherparse::{PacketBuilder, SlicedPacket, TransportSlice};

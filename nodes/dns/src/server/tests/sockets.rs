@@ -103,7 +103,7 @@ fn only_queries_for_other_hosts_are_tagged_as_relayed() {
         else {
             panic!("{role:?} did not forward the query")
         };
-        let crate::forward::Path::Socket(options) = &plan.0[0].path else { panic!("{role:?}") };
+        let crate::plan::Path::Socket(options) = &plan.0[0].path else { panic!("{role:?}") };
         assert_eq!(options.is_relayed, expected, "{role:?}");
     }
 }
