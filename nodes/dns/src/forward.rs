@@ -107,15 +107,16 @@ impl Forwarder {
         result
     }
 
-    pub async fn probe(&self, Probe { attempt, queries }: Probe) {
+    pub async fn probe(&self, probe: Probe) {
         let mut result = Ok(Vec::new());
-        for query in queries {
-            result = within(SERVER_TIMEOUT, self.exchange(&attempt, &query, Protocol::Udp)).await;
+        for query in &probe.queries {
+            result =
+                within(SERVER_TIMEOUT, self.exchange(&probe.attempt, query, Protocol::Udp)).await;
             if result.is_ok() {
                 break;
             }
         }
-        self.watch.record(&attempt, &result);
+        self.watch.record_probe(&probe, &result);
     }
 
     /// Returns `None` if the query has probably come back from the server on this machine.

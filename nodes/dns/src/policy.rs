@@ -7,7 +7,7 @@ use crate::packet::{Origin, PORT};
 use crate::plan::{Attempt, Kind, Path, Plan};
 use crate::reply::{Query, Unsupported, error};
 use crate::resolvers::Resolvers;
-use crate::server_watch::SharedServer;
+use crate::server_watch::{OwnServer, SharedServer};
 use crate::sockets::{SocketOptions, is_this_host, selected_source, source_for};
 use crate::transport::Transport;
 use cvlan_base::net::internet::non_internet_ranges;
@@ -382,10 +382,9 @@ impl Policy {
     }
 
     /// How this machine reaches a split DNS server that it hosts, or whose subnet it routes.
-    fn own_server(&self, server: SocketAddr) -> Option<Attempt> {
+    fn own_server(&self, server: SocketAddr) -> Option<OwnServer> {
         let map = self.map.read();
-        let mut sources = map.own_addresses().into_iter().map(|own| own.addr());
-        let source = sources.find(|own| own.is_ipv4() == server.is_ipv4());
+        let is_hosted = map.own_addresses().iter().any(|own| own.addr() == server.ip());
         let is_listed = |list: &Option<_>| {
             let routes = networks::parse(list.as_ref());
             routes.iter().any(|it| !networks::is_internet(it) && it.contains(&server.ip()))
@@ -395,19 +394,14 @@ impl Policy {
         drop(map);
 
         let origin = Origin { client: server.ip(), asked: None, is_relayed: false };
-        // In userspace mode the host lacks the machine's addresses.
-        let source = source.filter(|_| self.tunnel_transport.is_none());
-        let path = match self.path(origin, server, false) {
-            _ if source == Some(server.ip()) => Path::Socket(SocketOptions::default()),
-            _ if self.is_tunneled(server.ip()) => return None,
-            path if is_masqueraded => path,
-            // The server's firewall may admit only the CVLAN's addresses.
-            Path::Socket(options) if is_plain => {
-                Path::Socket(SocketOptions { source: Some(source?), ..options })
-            }
-            _ => return None,
+        let path = match is_hosted {
+            // In userspace mode the host lacks the machine's addresses.
+            true => self.tunnel_transport.is_none().then(|| Path::Socket(SocketOptions::default())),
+            false => ((is_masqueraded || is_plain) && !self.is_tunneled(server.ip()))
+                .then(|| self.path(origin, server, false)),
         };
-        Some(Attempt { server, path, kind: Kind::Split })
+        let attempt = Attempt { server, path: path?, kind: Kind::Split };
+        Some(OwnServer { attempt, may_be_refused: is_plain && !is_hosted })
     }
 
     fn path(&self, origin: Origin, server: SocketAddr, is_tunneled: bool) -> Path {

@@ -7,7 +7,7 @@ use crate::plan::{Attempt, Path};
 use crate::reply::build_query;
 use domain::base::iana::Rtype;
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -26,20 +26,28 @@ pub(crate) struct SharedServer {
     /// A domain that it serves.
     pub domain: String,
     /// Set if this machine hosts or routes the server.
-    pub own: Option<Attempt>,
+    pub own: Option<OwnServer>,
+}
+
+pub(crate) struct OwnServer {
+    pub attempt: Attempt,
+    /// The route does not masquerade, so the server's firewall may admit the clients but not their router. Silence
+    /// then counts only after a response.
+    pub may_be_refused: bool,
 }
 
 pub(crate) struct Probe {
     pub attempt: Attempt,
+    may_be_refused: bool,
     /// A response to either counts. A forwarder may ignore the first, and a filtering resolver the second.
     pub queries: [Vec<u8>; 2],
 }
 
 impl Probe {
-    fn new(attempt: Attempt, domain: &str) -> Option<Self> {
+    fn new(OwnServer { attempt, may_be_refused }: OwnServer, domain: &str) -> Option<Self> {
         let authority = build_query(getrandom::u32().ok()? as u16, domain, Rtype::SOA)?;
         let identity = [authority.get(..HEADER_BYTES)?, IDENTITY_QUESTION].concat();
-        Some(Self { attempt, queries: [authority, identity] })
+        Some(Self { attempt, may_be_refused, queries: [authority, identity] })
     }
 }
 
@@ -52,6 +60,8 @@ struct Failure {
 #[derive(Default)]
 pub(crate) struct ServerWatch {
     failures: Mutex<BTreeMap<SocketAddr, Failure>>,
+    /// The servers that have responded to a probe.
+    responders: Mutex<BTreeSet<SocketAddr>>,
     probed_at: Mutex<Option<Instant>>,
     /// As of the last probes.
     pub has_own_server: AtomicBool,
@@ -74,6 +84,14 @@ impl ServerWatch {
         }
     }
 
+    pub fn record_probe(&self, probe: &Probe, result: &io::Result<Vec<u8>>) {
+        let mut responders = self.responders.lock();
+        responders.extend(result.is_ok().then_some(probe.attempt.server));
+        if !probe.may_be_refused || responders.contains(&probe.attempt.server) {
+            self.record(&probe.attempt, result);
+        }
+    }
+
     /// Returns no probes until they are due. It forgets the servers that are not `shared`.
     pub fn take_probes(
         &self,
@@ -86,11 +104,14 @@ impl ServerWatch {
         *probed_at = Some(Instant::now());
 
         let shared = shared();
+        self.responders.lock().retain(|server| shared.contains_key(server));
         self.has_own_server.store(shared.values().any(|it| it.own.is_some()), Relaxed);
         let mut failures = self.failures.lock();
         failures.retain(|server, _| shared.contains_key(server));
         let probe = |(server, SharedServer { domain, own })| {
-            Probe::new(own.or_else(|| Some(failures.get(&server)?.attempt.clone()))?, &domain)
+            let failed = failures.get(&server).map(|it| it.attempt.clone());
+            let failed = failed.map(|attempt| OwnServer { attempt, may_be_refused: false });
+            Probe::new(own.or(failed)?, &domain)
         };
         shared.into_iter().filter_map(probe).collect()
     }

@@ -1,11 +1,16 @@
 //! The clock for threads and sockets, which have no caller to pass in the time.
 
 use std::sync::LazyLock;
-use std::time::Instant;
+use std::time::{Duration, Instant, SystemTime};
 
 #[allow(clippy::disallowed_methods)]
 pub(crate) fn clock() -> Instant {
     Instant::now()
+}
+
+#[allow(clippy::disallowed_methods)]
+pub(crate) fn unix_time() -> Duration {
+    SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default()
 }
 
 /// The origin of [`uptime_ms`].

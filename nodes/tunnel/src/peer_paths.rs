@@ -58,6 +58,7 @@ struct Shared {
     /// A direct path was lost, and the caller has not taken this flag yet.
     has_lost_path: bool,
     mtu: u16,
+    wall_clock: Option<(Instant, Duration)>,
 }
 
 impl Shared {
@@ -66,8 +67,17 @@ impl Shared {
         out: &'a mut Vec<OutgoingMessage>,
         now: Instant,
     ) -> StepContext<'a> {
-        let Self { public_address, udp_relays, next_id, has_lost_path, mtu } = self;
-        StepContext { public_address, udp_relays, next_id, out, has_lost_path, mtu: *mtu, now }
+        let Self { public_address, udp_relays, next_id, has_lost_path, mtu, wall_clock } = self;
+        StepContext {
+            public_address,
+            udp_relays,
+            next_id,
+            out,
+            has_lost_path,
+            mtu: *mtu,
+            wall_clock: *wall_clock,
+            now,
+        }
     }
 }
 
@@ -104,6 +114,10 @@ impl PeerPaths {
     pub fn set_device(&mut self, listen_port: u16, mtu: u16) {
         self.shared.public_address.listen_port = listen_port;
         self.shared.mtu = mtu;
+    }
+
+    pub fn set_unix_time(&mut self, time: Duration, now: Instant) {
+        self.shared.wall_clock = Some((now, time));
     }
 
     /// Adds a peer or updates its endpoints.

@@ -26,9 +26,16 @@ cvlanctl node update laptop --owner ann
 add_subnet router files 10.5.3
 cvlanctl route add 10.5.3.0/24 --via router --masquerade=false
 start_dns files 10.5.3.2
-on files nft 'table inet only { chain input { type filter hook input priority 0; ip saddr != 10.64.0.0/24 udp dport 53 drop; }; }'
+block files ip saddr 10.5.3.1 udp dport 53
 cvlanctl domain add corp.example --servers 10.5.3.2
 eventually prints 192.0.2.77 look_up laptop
+
+# A firewall that admits only the clients is no problem.
+for _ in {1..6}; do pass_seconds 20; sleep 3; done
+reports_nothing
+unblock files
+on files nft 'table inet seen { chain input { type filter hook input priority 0; ip saddr 10.5.3.1 udp dport 53 counter; }; }'
+eventually skip_until fails prints 'packets 0' on files nft list table inet seen
 
 walk "A DNS server does not respond" 'stop files-dns; wait_for_report router' 'start_dns files 10.5.3.2'
 walk "A DNS server does not respond to a laptop" block_laptop 'unblock files'

@@ -213,6 +213,7 @@ impl Lab {
             messages: Vec::new(),
         };
         lab.set_mtu(MTU);
+        lab.machines.iter_mut().for_each(|it| it.paths.set_unix_time(Duration::ZERO, now));
         lab.exchange_endpoints();
         lab.relay_set(true);
         lab

@@ -135,7 +135,7 @@ impl PeerPath {
         let Some(round) = due else { return };
         // Without a reply to the invitation, the relay may have failed unnoticed.
         let is_unanswered = round.step >= FORMER_ENDPOINT_STEP && self.public_endpoints.is_empty();
-        let former = self.former_endpoint.filter(|_| is_unanswered);
+        let former = self.former_endpoint.filter(|_| is_unanswered && self.has_relay);
         round.step += 1;
         if round.step >= ROUND_MS.len() {
             self.round = None;

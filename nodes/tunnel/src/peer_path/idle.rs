@@ -13,8 +13,10 @@ const SLOW_SEARCH_AFTER: Duration = Duration::from_secs(600);
 /// Both machines have noticed the loss of the controllers by now. If their pings have not met, a NAT that tracks
 /// unsolicited packets may have chosen another port.
 const PING_PAUSES_AFTER: Duration = Duration::from_secs(90);
-/// Such a NAT forgets a packet after 30 seconds. The two sides pause for different times, so each is first in turn.
-const PING_PAUSES: [Duration; 2] = [Duration::from_secs(50), Duration::from_secs(70)];
+/// Such a NAT forgets a packet after 30 seconds. So later pings leave at multiples of this on the wall clock, where
+/// they cross. In case the clocks differ, each side is late in one of three periods.
+const PING_PERIOD_MS: u64 = 40_000;
+const PING_LAG_MS: u64 = 2_000;
 
 impl PeerPath {
     /// Returns `None` while a TCP relay reaches the peer.
@@ -65,6 +67,13 @@ impl PeerPath {
         }
     }
 
+    fn time_until_period(&self, unix_time: Duration) -> Duration {
+        let period = unix_time.as_millis() as u64 / PING_PERIOD_MS + 1;
+        let is_late = period % 3 == u64::from(self.invites_first);
+        let start_ms = period * PING_PERIOD_MS + if is_late { PING_LAG_MS } else { 0 };
+        Duration::from_millis(start_ms).saturating_sub(unix_time)
+    }
+
     pub(super) fn ping_former_endpoint(&mut self, context: &mut StepContext) {
         let now = context.now;
         if self.next_former_ping.take_if(|at| *at <= now).is_some()
@@ -74,10 +83,9 @@ impl PeerPath {
                 Some(_) => self.last_reached = Some(now),
                 None => self.ping(at, context),
             }
-            let [short, long] = PING_PAUSES;
             let pause = match self.last_reached {
                 Some(at) if within(now, at, PING_PAUSES_AFTER) => interval,
-                _ => interval.max(if self.invites_first { short } else { long }),
+                _ => interval + self.time_until_period(context.unix_time() + interval),
             };
             self.next_former_ping = Some(now + pause);
         }

@@ -98,7 +98,16 @@ pub(crate) struct StepContext<'a> {
     pub has_lost_path: &'a mut bool,
     /// The MTU of this machine's device.
     pub mtu: u16,
+    /// A recent moment, with its Unix time.
+    pub wall_clock: Option<(Instant, Duration)>,
     pub now: Instant,
+}
+
+impl StepContext<'_> {
+    fn unix_time(&self) -> Duration {
+        let since = |(at, time)| time + self.now.saturating_duration_since(at);
+        self.wall_clock.map(since).unwrap_or_default()
+    }
 }
 
 /// The path to one peer.

@@ -284,18 +284,20 @@ fn idle_pair_reopens_its_path_when_both_have_lost_the_controllers() {
 }
 
 #[test]
-fn idle_pair_reopens_its_path_although_one_nat_remaps_on_early_pings() {
-    for (remapping, delay_s) in [0, 1].into_iter().flat_map(|n| [1, 15, 40, 75].map(|s| (n, s))) {
+fn idle_pair_reopens_its_path_although_nats_remap_on_early_pings() {
+    let nats = [([true, false], S), ([false, true], S), ([true; 2], 10 * MS), ([false; 2], 25 * S)];
+    for ((remaps, skew), delay_s) in nats.into_iter().flat_map(|it| [1, 40, 75].map(|s| (it, s))) {
         let mut lab = Lab::new([PortRestricted; 2]);
-        lab.machines[remapping].tracks_unsolicited = true;
+        lab.machines.iter_mut().zip(remaps).for_each(|(it, remaps)| it.tracks_unsolicited = remaps);
+        lab.machines[1].paths.set_unix_time(skew, lab.now);
         lab.run(5 * S);
         lab.count_idle_messages();
         lab.relay = false;
         lab.machines[0].paths.relay_set(false, lab.now);
         lab.advance(delay_s * S);
         lab.machines[1].paths.relay_set(false, lab.now);
-        lab.advance(360 * S);
-        assert!(lab.is_direct(), "machine {remapping}, {delay_s} s");
+        lab.advance(300 * S);
+        assert!(lab.is_direct(), "{remaps:?}, {delay_s} s");
     }
 }
 

@@ -3,6 +3,7 @@
 use super::batch::Batch;
 use super::peers::PeerState;
 use super::*;
+use crate::clock::unix_time;
 use crate::datagram::{MessageTarget, OutgoingMessage};
 use crate::noise::{
     Event, HEADER_BYTES, Incoming, Now, PeerEvent, SendPermit, TAG_BYTES, Tai64nClock,
@@ -10,7 +11,6 @@ use crate::noise::{
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::mpsc::RecvTimeoutError;
-use std::time::SystemTime;
 
 /// How often the timers run while packets pass.
 const TICK_INTERVAL: Duration = Duration::from_millis(250);
@@ -107,7 +107,9 @@ impl Plane {
             if let Some(transport) = &self.transport
                 && paths_due.is_some_and(|at| at <= now)
             {
-                let (messages, next) = transport.paths().poll(now);
+                let (unix_time, read_at) = (unix_time(), clock());
+                transport.paths().set_unix_time(unix_time, read_at);
+                let (messages, next) = transport.paths().poll(read_at);
                 paths_due = next;
                 self.send_messages(messages);
 
@@ -177,12 +179,9 @@ impl Control<'_> {
         self.plane.peers().get(id).cloned()
     }
 
-    #[allow(clippy::disallowed_methods)] // This thread has no caller that could pass the time in.
     fn now(&mut self) -> Now {
         let ms = self.plane.now_ms();
-        let unix_time =
-            SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-        Now { ms, timestamp: self.timestamps.read(unix_time, ms) }
+        Now { ms, timestamp: self.timestamps.read(unix_time(), ms) }
     }
 
     /// Returns the number of intervals until the next tick.
