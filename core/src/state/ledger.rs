@@ -415,6 +415,19 @@ impl Ledger {
         self.pinned.len()
     }
 
+    /// Returns true once a document was applied with `failOnDrift`.
+    pub fn has_pipeline(&self) -> bool {
+        self.drift.as_ref().is_some_and(|it| it.has_pipeline)
+    }
+
+    pub(crate) fn drifted_count(&self) -> usize {
+        self.drifted.len()
+    }
+
+    pub(crate) fn oldest_drifted(&self) -> Option<&Arc<Entry>> {
+        self.get(&self.drifted.get_min()?.1)
+    }
+
     /// The pinned entries, newest first.
     pub(crate) fn newest(&self) -> impl Iterator<Item = &Arc<Entry>> {
         self.pinned.iter().rev().filter_map(|(_, key)| self.get(key))

@@ -2,18 +2,20 @@
 
 use crate::generator::check_invariants;
 use crate::group::GroupCommand;
-use crate::id::{GroupId, MemberId, RouteId};
+use crate::id::{GroupId, MemberId, RouteId, Seq};
 use crate::machine::StateMachine as _;
 use crate::node::{Node, NodeCommand, OfflineNode, Register};
 use crate::presence::{PresenceCommand, Transition};
 use crate::route::RouteCommand;
 use crate::state::TenantState;
+use crate::state::ledger::{EDITS_MAX, Entry, EntryKind};
 use crate::testing::saved;
-use crate::testing::{World, given, key, machine, node, tenant, token};
+use crate::testing::{World, cvlan, given, key, machine, node, tenant, token};
 use crate::token::TokenCommand;
 use crate::{Command, Rules};
 use cvlan_proto::v1::{self};
 use serde_json::{Value, json};
+use std::sync::Arc;
 use uuid::Uuid;
 
 pub const GROUP: GroupId = GroupId(Uuid::from_u128(0x8100));
@@ -73,6 +75,15 @@ impl World {
     pub fn admit(&mut self, n: u128, fields: Value) {
         self.ok(token_with(n, fields));
         self.register(machine_with_token(n)).unwrap();
+    }
+
+    /// Fills the first tenant's record of drift with the creations of devices that do not exist.
+    pub fn fill_drift(&mut self) {
+        let ledger = Arc::make_mut(&mut self.state.tenant_mut(tenant(1)).unwrap().ledger);
+        for n in ledger.drifted_count()..EDITS_MAX {
+            let key = EntryKind::Drifted.key(format!("drift:node/{}/{n}#", cvlan(2)), self.seq);
+            ledger.insert(Entry::new(key, Seq(self.seq + 1)));
+        }
     }
 
     pub fn first_tenant(&self) -> &TenantState {

@@ -55,7 +55,7 @@ fn create(n: u128, request: Value) -> Command {
     })
 }
 
-fn revert_to(w: &mut World, then: &State, intent: &Intent) {
+pub(super) fn revert_to(w: &mut World, then: &State, intent: &Intent) {
     let changes = diff(&w.state, then, tenant(1));
     let scope = RevertScope::Tenant { prune: false };
     let set =

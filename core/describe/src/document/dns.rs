@@ -146,7 +146,10 @@ fn plan_entry(
         }
         (Some(targets), _) => match resolve_targets(planner, values_path, &targets, current)? {
             Some(data) => data,
-            None => return Ok(()),
+            None => {
+                planner.skipped.insert((path.section.kind(), path.name.to_owned()));
+                return Ok(());
+            }
         },
     };
     let kept = || current.map(|it| it.description.to_string());

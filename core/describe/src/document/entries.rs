@@ -42,16 +42,19 @@ fn list_key(kind: ResourceKind, entry: &Value) -> String {
     }
 }
 
+/// The JSON pointer of each map or list of entries.
+fn pointers() -> impl Iterator<Item = (ResourceKind, String)> {
+    let sections = Section::ALL.iter().map(|it| (it.kind(), format!("/{}", it.as_str())));
+    sections.chain(POLICY_LISTS.iter().map(|(kind, key, is_wrapped)| {
+        (*kind, format!("/policy/{key}{}", if *is_wrapped { "/items" } else { "" }))
+    }))
+}
+
 pub(super) fn entries_of(settings: &v1::Settings) -> Entries {
     let mut document = json!(settings);
     let mut take = |pointer: String| document.pointer_mut(&pointer).map(Value::take);
-    let sections = Section::ALL.iter().map(|it| (it.kind(), format!("/{}", it.as_str())));
-    let lists = POLICY_LISTS.iter().map(|(kind, key, is_wrapped)| {
-        (*kind, format!("/policy/{key}{}", if *is_wrapped { "/items" } else { "" }))
-    });
-
     let mut entries = Entries::new();
-    for (kind, pointer) in sections.chain(lists) {
+    for (kind, pointer) in pointers() {
         match take(pointer) {
             Some(Value::Object(map)) => {
                 entries.extend(map.into_iter().map(|(key, it)| ((kind, key), it)))
@@ -66,6 +69,25 @@ pub(super) fn entries_of(settings: &v1::Settings) -> Entries {
         entries.insert((ResourceKind::Policy, POLICY.to_owned()), json!({"routers": routers}));
     }
     entries
+}
+
+/// Gives each entry its value in `entries`, or removes it. The document keeps its order and its empty sections.
+pub(super) fn with_entries(
+    settings: &v1::Settings,
+    entries: &Entries,
+) -> serde_json::Result<v1::Settings> {
+    let mut document = json!(settings);
+    for (kind, pointer) in pointers() {
+        let replace = |key, entry: &mut Value| {
+            entries.get(&(kind, key)).map(|it| entry.clone_from(it)).is_some()
+        };
+        match document.pointer_mut(&pointer) {
+            Some(Value::Object(map)) => map.retain(|key, it| replace(key.clone(), it)),
+            Some(Value::Array(list)) => list.retain_mut(|it| replace(list_key(kind, it), it)),
+            _ => {}
+        }
+    }
+    serde_json::from_value(document)
 }
 
 /// The inverse of [`entries_of`]. The document has only the sections that have an entry.

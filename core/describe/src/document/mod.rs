@@ -25,6 +25,7 @@ mod path;
 mod planner;
 mod policy;
 mod prune;
+mod references;
 mod rename;
 mod renamed;
 #[cfg(test)]
@@ -45,7 +46,7 @@ use crate::document::planner::Planner;
 use cvlan_core::id::TenantId;
 use cvlan_core::machine::Context;
 use cvlan_core::rejection::Rejection;
-use cvlan_core::settings::drift::adopt_older_edits;
+use cvlan_core::settings::drift::{adopt_new_devices, adopt_older_edits};
 use cvlan_core::settings::{Intent, Lookup, Merge, MergeInput, OnConflict, Plan};
 use cvlan_core::state::State;
 use cvlan_core::state::ledger::outline_of;
@@ -86,6 +87,8 @@ pub fn plan(
     let state = &mut state.clone();
     // The log does the same with its first change at feature level 12.
     adopt_older_edits(state, tenant);
+    let manages_nodes = !settings.nodes.is_empty() || pruned.contains(&Section::Nodes);
+    let new_devices = manages_nodes.then(|| adopt_new_devices(state, tenant)).flatten();
 
     let mut planner = Planner::new(state, context, tenant, shows_users, first_id)?;
     planner.intent = Intent::parse(
@@ -99,14 +102,23 @@ pub fn plan(
     planner.accepts_machines = request.accept_machines();
     planner.renumbers = request.renumber();
     planner.overwritable = overwritable;
-    plan_sections(&mut planner, settings, &pruned)
-        .map_err(|it| renamed::mention_rename(&planner.original, shows_users, it))?;
+    planner.new_devices = new_devices;
+    let corrected = plan_renames(&mut planner, settings, &pruned)
+        .and_then(|()| drift::correct(&mut planner, settings))
+        .and_then(|it| {
+            plan_sections(&mut planner, it.as_ref().unwrap_or(settings), &pruned).map(|()| it)
+        })
+        .map_err(|it| renamed::mention_edit(&planner.original, shows_users, it))?;
+    // A corrected document always fails in `drift::check`.
+    let corrected = corrected.map(|it| v1::ApplyRequest { settings: Some(it), ..request.clone() });
+    let (submitted, request) = (settings, corrected.as_ref().unwrap_or(request));
+    let settings = request.settings.as_ref().unwrap_or(submitted);
 
     let items = planner.changes(state)?;
     renamed::check_skipped_machines(&planner, settings, &items)?;
     let mut plan = revocations::review(&planner, request, state, context, items.clone())?;
     if let Some(named) = &planner.overwritable {
-        drift::check(&planner, request, (state, context), &plan, named)?;
+        drift::check(&planner, (submitted, request), (state, context), &plan, named)?;
     }
     drift::acknowledge(&planner, request, Lookup::new(state, tenant)?, &items, &mut plan);
     if request.keep_restrictions() {
@@ -126,8 +138,7 @@ pub fn plan(
     Ok(plan)
 }
 
-/// Runs the nouns' commands on the planner's copy of the tenant.
-fn plan_sections(
+fn plan_renames(
     planner: &mut Planner,
     settings: &v1::Settings,
     pruned: &BTreeSet<Section>,
@@ -135,7 +146,15 @@ fn plan_sections(
     rename::rename_cvlans(planner, settings)?;
     // A node may take the name of a pruned record.
     dns::prune_names(planner, settings, pruned)?;
-    rename::rename_nodes_and_groups(planner, settings)?;
+    rename::rename_nodes_and_groups(planner, settings)
+}
+
+/// Runs the nouns' commands on the planner's copy of the tenant.
+fn plan_sections(
+    planner: &mut Planner,
+    settings: &v1::Settings,
+    pruned: &BTreeSet<Section>,
+) -> Result<(), Rejection> {
     nodes::match_owners(planner, settings);
     revocations::read_seen(planner, settings)?;
     nodes::plan_keys(planner, settings)?;

@@ -1,5 +1,6 @@
 //! Plans the sections `cvlans`, `gateways`, `sites` and `routes`.
 
+use crate::document::entries::route_key;
 use crate::document::export::{cvlan_name, site_settings, vrouter_names};
 use crate::document::path::{Path, Section};
 use crate::document::planner::Planner;
@@ -96,7 +97,7 @@ fn plan_ranges(
     let path = path.field(if is_new_ipv4 { "ipv4" } else { "ipv6" });
     let original =
         planner.original.cvlans.get(&current.id).map_or(&current.name, |it| &it.record.name);
-    let is_drift = planner.fails_as_drift(&Slot::new(ResourceKind::Cvlan, original), path.field);
+    let is_drift = planner.fails_as_drift(&Slot::named(ResourceKind::Cvlan, original), path.field);
     let request = v1::CvlanUpdateRequest {
         ipv4_cidr: ipv4,
         ipv6_cidr: ipv6,
@@ -231,17 +232,38 @@ pub(super) fn plan_routes(planner: &mut Planner, settings: &v1::Settings) -> Res
         if !seen.insert((subnet, via)) {
             return Err(path.invalid(format!("the route via {via} is listed twice; remove one")));
         }
-        match planner.resolve_node(path.field("via"), via)? {
-            Some(router) => plan_route(planner, path, subnet, &router, route)?,
-            None => planner.note(
-                path,
+        let router = planner.resolve_node(path.field("via"), via)?;
+        let (code, cause) = match router {
+            // A static route would stay when the machine withdraws its offer again.
+            Some(router)
+                if planner.fails_on_drift()
+                    && route.approved()
+                    && router.has_client()
+                    && planner
+                        .tenant()
+                        .routes_via(router.id)
+                        .all(|(it, _)| it.subnet() != subnet) =>
+            {
+                (
+                    "route_not_found",
+                    format!(
+                        "{via} does not advertise it; to create a static route, remove `approved`"
+                    ),
+                )
+            }
+            Some(router) => {
+                plan_route(planner, path, subnet, &router, route)?;
+                continue;
+            }
+            None => (
                 "node_not_found",
                 format!(
-                    "its router {via} does not exist, so the route is skipped; apply again once \
-                     the router has enrolled"
+                    "its router {via} does not exist; apply again once the router has enrolled"
                 ),
             ),
-        }
+        };
+        planner.note(path, code, format!("the route is skipped, because {cause}"));
+        planner.skipped.insert((ResourceKind::Route, route_key(&subnet.to_string(), via)));
     }
     Ok(())
 }
@@ -261,6 +283,12 @@ fn plan_route(
     let current =
         planner.tenant().routes_via(router.id).find(|(route, _)| route.subnet() == subnet);
     let command = match current.map(|(route, _)| (route.id, route.awaits_approval)) {
+        Some((id, false))
+            if approved == Some(false)
+                && planner.fails_as_drift(&Slot::route(router.id, subnet), "approved") =>
+        {
+            RouteCommand::Delete { tenant, id }
+        }
         Some((id, awaits_approval)) => {
             if awaits_approval && approved.is_none() {
                 let detail = format!(
@@ -284,7 +312,7 @@ fn plan_route(
         None if approved == Some(false) => {
             let detail = format!(
                 "the route is skipped, because it is not approved and {via} does not advertise \
-                 it; to create it, set `approved: true`"
+                 it; to create a static route, remove `approved`"
             );
             planner.note(path, "route_not_found", detail);
             return Ok(());

@@ -149,14 +149,12 @@ pub(super) fn find_absent_machines(
             "no machine of this name has enrolled; apply again once it has, or remove the entry"
                 .to_owned()
         });
-        let is_unaccepted = planner
-            .any_node_named(name)
-            .is_some_and(|it| planner.original.unaccepted_name(it).is_some());
-        planner.note(
-            path,
-            if is_unaccepted { "name_unaccepted" } else { "node_not_found" },
-            detail,
-        );
+        let code = match planner.any_node_named(name).filter(|it| !it.is_ephemeral()) {
+            Some(node) if planner.original.unaccepted_name(node).is_some() => "name_unaccepted",
+            Some(_) => "owner_differs",
+            None => "node_not_found",
+        };
+        planner.note(path, code, detail);
     }
     Ok(())
 }

@@ -1,15 +1,17 @@
 //! The working state of one plan: a copy of the tenant, the notes, and lookups by name.
 
+use crate::document::drift::Correction;
 use crate::document::entries::EntryId;
 use crate::document::export::{node_name, owner_name};
 use crate::document::path::{Path, split_node_name};
+use crate::document::references::node_terms;
 use cvlan_core::Command;
 use cvlan_core::Meta;
 use cvlan_core::auth::access::tenant_unknown;
 use cvlan_core::id::{CvlanId, NodeId, TenantId};
 use cvlan_core::machine::Context;
 use cvlan_core::rejection::Rejection;
-use cvlan_core::settings::drift::Slot;
+use cvlan_core::settings::drift::{Part, Slot};
 use cvlan_core::settings::{CHANGES_MAX, ResourceKind, Scratch, diff};
 use cvlan_core::settings::{Intent, Verdict};
 use cvlan_core::state::ledger::{Entry, EntryKey, Setting, Source};
@@ -35,6 +37,8 @@ pub(super) struct Planner {
     pub absent_machines: BTreeSet<String>,
     /// The users that the document lists and the tenant lacks.
     pub absent_users: BTreeSet<String>,
+    /// The rules, routes and DNS records that the plan leaves out as a whole.
+    pub skipped: BTreeSet<EntryId>,
     /// The nodes whose entry in the document names their owner.
     pub owner_matches: BTreeSet<NodeId>,
     pub intent: Intent,
@@ -42,6 +46,10 @@ pub(super) struct Planner {
     pub renumbers: bool,
     /// With `failOnDrift`: the events of the edits that the plan may overwrite.
     pub overwritable: Option<BTreeSet<u64>>,
+    /// With `failOnDrift`: the outdated entries, each of which fails the plan.
+    pub corrections: Vec<Correction>,
+    /// The edit that this plan turns into an edit for each new device.
+    pub new_devices: Option<v1::LedgerReference>,
     pub outline: u64,
     /// The valid values of `seen` and `alsoSeen`, by the id of the node or user.
     pub seen: BTreeMap<String, BTreeSet<u64>>,
@@ -75,6 +83,7 @@ impl Planner {
             shows_users,
             absent_machines: BTreeSet::new(),
             absent_users: BTreeSet::new(),
+            skipped: BTreeSet::new(),
             owner_matches: BTreeSet::new(),
             original: state.tenants.get(&tenant_id).ok_or_else(tenant_unknown)?.clone(),
             notes: Vec::new(),
@@ -83,6 +92,8 @@ impl Planner {
             accepts_machines: false,
             renumbers: false,
             overwritable: None,
+            corrections: Vec::new(),
+            new_devices: None,
             outline: 0,
             seen: BTreeMap::new(),
             listed_routes: BTreeSet::new(),
@@ -200,6 +211,12 @@ impl Planner {
         self.node_named(text).is_none()
     }
 
+    /// The [terms](super::references) of the machines and users that the document lists and the plan skips.
+    pub fn absent_terms(&self) -> BTreeSet<String> {
+        let users = self.absent_users.iter().map(|name| format!("user:{name}"));
+        self.absent_machines.iter().flat_map(|it| node_terms(it)).chain(users).collect()
+    }
+
     /// Counts the node of a gateway that has no key yet among the absent machines.
     pub fn expect_gateway_node(&mut self, cvlan: &str) {
         self.absent_machines.insert(format!("{cvlan}/{GATEWAY_NODE}"));
@@ -257,7 +274,7 @@ impl Planner {
     /// Returns true if a change of this field is certain to fail as drift. The planner then makes even a change that it would
     /// refuse, because that failure names the edit and its remedy.
     pub fn fails_as_drift(&self, slot: &Slot, field: &str) -> bool {
-        let edits = slot.edits_of(&self.original.ledger, field);
+        let edits = slot.edits_of(&self.original.ledger, &Part::of(field));
         self.overwritable
             .as_ref()
             .is_some_and(|named| edits.iter().any(|it| !named.contains(&it.event)))

@@ -277,18 +277,12 @@ struct Absent<'n> {
 
 impl<'n> Absent<'n> {
     fn new(planner: &Planner, names: &'n Names<'n>) -> Self {
-        let mut terms: BTreeSet<_> =
-            planner.absent_users.iter().map(|name| format!("user:{name}")).collect();
-        for (cvlan, name) in planner.absent_machines.iter().filter_map(|it| it.split_once('/')) {
-            terms.insert(format!("node:{name}.{cvlan}"));
-            terms.insert(format!("node:{name}"));
-        }
         let impostors = planner
             .absent_machines
             .iter()
             .filter_map(|it| Some(planner.any_node_named(it)?.id))
             .collect();
-        Self { names, terms, impostors }
+        Self { names, terms: planner.absent_terms(), impostors }
     }
 
     fn is_impostor(&self, term: &str) -> bool {
@@ -369,6 +363,7 @@ impl<'n> Absent<'n> {
             let item = (kind, rule.name.as_str(), field);
             is_emptied |= self.remove(planner, item, list) && !is_exception;
         }
+        planner.skipped.extend(is_emptied.then(|| (kind, rule.name.clone())));
         Ok((!is_emptied).then_some(reduced))
     }
 }

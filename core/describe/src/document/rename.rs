@@ -43,7 +43,16 @@ pub(super) fn rename_nodes_and_groups(
             return true;
         };
         let is_seen = wanted.seen.is_some() && wanted.seen == seen_of_node(planner.tenant(), node);
-        planner.mismatch(node).is_none() || is_seen || names_owner(planner, node, wanted.owner())
+        // A checked plan fails for the owner afterwards.
+        let is_outdated = planner.fails_on_drift()
+            && node.owner.is_some()
+            && !node.is_ephemeral()
+            && planner.any_node_named(new).is_none()
+            && !nodes.contains_key(old.as_str());
+        planner.mismatch(node).is_none()
+            || is_seen
+            || is_outdated
+            || names_owner(planner, node, wanted.owner())
     });
     rename_section(planner, Section::Nodes, renames, |name| nodes.contains_key(name))?;
     let renames = groups.iter().filter_map(|(name, it)| Some((name.as_str(), it.was.clone()?)));

@@ -3,14 +3,16 @@
 //! A plan skips a machine that it cannot find. If that machine only has another name, the plan must not take its routes, rules
 //! and groups away.
 
+use crate::document::entries::entries_of;
 use crate::document::export::{cvlan_name, node_name, node_name_by_id};
 use crate::document::nodes::names_owner;
 use crate::document::path::Section;
 use crate::document::planner::Planner;
+use crate::document::references::{node_terms, terms};
 use cvlan_core::id::{CvlanId, GroupId, NodeId};
 use cvlan_core::rejection::Rejection;
 use cvlan_core::settings::ResourceKind;
-use cvlan_core::settings::drift::{DriftEntry, NAME, Slot};
+use cvlan_core::settings::drift::{DriftEntry, Identity, Part, Slot};
 use cvlan_core::state::ledger::{Entry, EntryKind};
 use cvlan_core::state::{Node, TenantState};
 use cvlan_proto::v1::{self, ResourceChange};
@@ -40,33 +42,47 @@ pub(super) fn key_by_id(tenant: &TenantState, kind: ResourceKind, id: &str) -> O
 pub(super) fn renamed_to(planner: &Planner, section: Section, key: &str) -> Option<String> {
     let slot = match key.split_once('/').filter(|_| section == Section::Nodes) {
         Some((cvlan, name)) => Slot::node(planner.cvlan_named(cvlan)?.record.id, name),
-        None => Slot::new(section.kind(), key),
+        None => Slot::named(section.kind(), key),
     };
     current_name(planner.tenant(), &planner.original, &slot)
 }
 
-/// Adds the rename to a rejection that mentions a former name.
-pub(super) fn mention_rename(
+/// Adds the rename or the deletion to a rejection that mentions a former name.
+pub(super) fn mention_edit(
     tenant: &TenantState,
     shows_author: bool,
     mut rejection: Rejection,
 ) -> Rejection {
     let words = rejection.detail.split(|c: char| !c.is_ascii_alphanumeric() && c != '-');
     let words = BTreeSet::from_iter(words);
-    let rename = DriftEntry::all(&tenant.ledger).filter(|it| it.part == NAME).find_map(|edit| {
-        let old = edit.entry.values.first().filter(|it| words.contains(it.as_str()))?;
-        let new = edit
-            .slot
-            .identity
-            .rsplit('/')
-            .next()
-            .filter(|new| new != old && !words.contains(new))?;
-        let origin = edit.entry.origin(shows_author);
-        Some(format!("; {} {old} was renamed to {new} ({origin})", edit.slot.kind.resource().title))
-    });
-    let Some(rename) = rename else { return rejection };
-    rejection.detail += &rename;
-    rejection.location.iter_mut().for_each(|it| it.message += &rename);
+    let rename =
+        DriftEntry::all(&tenant.ledger).filter(|it| it.part == Part::Name).find_map(|edit| {
+            let old = edit.entry.values.first().filter(|it| words.contains(it.as_str()))?;
+            let (Identity::Name(new) | Identity::InCvlan(_, new)) = &edit.slot.identity else {
+                return None;
+            };
+            let new = Some(new).filter(|new| *new != old && !words.contains(new.as_str()))?;
+            let origin = edit.entry.origin(shows_author);
+            Some(format!(
+                "; {} {old} was renamed to {new} ({origin})",
+                edit.slot.kind.resource().title
+            ))
+        });
+    let deletion = || {
+        let mut held = tenant.ledger.iter().filter(|it| it.key.kind == EntryKind::NameHeld);
+        let entry = held.find(|it| words.contains(it.key.detail.as_str()))?;
+        Some(format!(
+            "; node {} was deleted or renamed ({})",
+            entry.key.detail,
+            entry.origin(shows_author)
+        ))
+    };
+    let is_missing = ["node_not_found", "reference_missing"].contains(&rejection.code);
+    let Some(edit) = rename.or_else(|| is_missing.then(deletion).flatten()) else {
+        return rejection;
+    };
+    rejection.detail += &edit;
+    rejection.location.iter_mut().for_each(|it| it.message += &edit);
     rejection
 }
 
@@ -92,6 +108,12 @@ pub(super) fn check_skipped_machines(
     }
 
     let held = held_names(planner);
+    let entries = entries_of(settings);
+    let fields = entries
+        .iter()
+        .flat_map(|(id, it)| it.as_object().into_iter().flatten().map(move |it| (id, it)));
+    let named =
+        BTreeSet::from_iter(fields.flat_map(|(id, (field, value))| terms(id, field, value)));
     for node in dropped {
         let by_hold = || {
             let (name, entry) = held
@@ -99,7 +121,8 @@ pub(super) fn check_skipped_machines(
                 .find(|(_, it)| it.key.subject == node.cvlan.text() && it.seq <= node.revision)?;
             Some(((*name).clone(), Some((*entry).clone())))
         };
-        if let Some((name, rename)) = skipped_name(planner, settings, node).or_else(by_hold) {
+        if let Some((name, rename)) = skipped_name(planner, settings, &named, node).or_else(by_hold)
+        {
             return Err(refusal(planner, &name, node, rename.as_deref()));
         }
     }
@@ -132,17 +155,20 @@ pub(super) fn ids_in(values: &[String]) -> BTreeSet<Uuid> {
     values.iter().flat_map(|it| it.split(['+', ':'])).filter_map(|it| it.parse().ok()).collect()
 }
 
-/// The skipped entry that has a present or former name of the node, and the rename if it is known.
+/// The skipped entry that has a present or former name of the node, and the rename if it is known. `named` has the terms
+/// that the document refers to.
 fn skipped_name(
     planner: &Planner,
     settings: &v1::Settings,
+    named: &BTreeSet<String>,
     node: &Node,
 ) -> Option<(String, Option<Arc<Entry>>)> {
     let original = &planner.original;
-    let renames = Slot::node(node.cvlan, &node.name).edits_of(&original.ledger, NAME);
-    let renames = renames.into_iter().filter(|it| it.part == NAME);
+    let renames = Slot::node(node.cvlan, &node.name).edits_of(&original.ledger, &Part::Name);
+    let renames = renames.into_iter().filter(|it| it.part == Part::Name);
     let mut labels = Vec::from_iter(renames.map(|it| (it.entry.values.concat(), Some(it.entry))));
     labels.push((node.name.to_string(), None));
+    let known = labels.len();
     // Below feature level 12, nothing has recorded the rename of a user's machine. Its first name was its host name.
     let [hostname, ..] = node.about();
     labels.extend(node.owner.map(|_| (hostname.to_lowercase(), None)));
@@ -151,15 +177,17 @@ fn skipped_name(
     let created =
         settings.cvlans.keys().filter(|name| !original.cvlan_names.contains_key(name.as_str()));
     let cvlans = created.map(String::as_str).chain([cvlan_name(planner.tenant(), node.cvlan)]);
-    let mut names = cvlans.flat_map(|cvlan| {
-        labels.iter().map(move |(label, rename)| (format!("{cvlan}/{label}"), rename.clone()))
-    });
-    names.find(|(name, _)| {
-        let is_same_owner = |entry: &v1::NodeSettings| {
-            entry.owner.as_ref().is_none_or(|it| names_owner(planner, node, it))
-        };
-        planner.absent_machines.contains(name)
-            && settings.nodes.get(name).is_some_and(is_same_owner)
+    let cvlans = Vec::from_iter(cvlans);
+    planner.absent_machines.iter().find_map(|name| {
+        let (_, label) = name.split_once('/').filter(|(it, _)| cvlans.contains(it))?;
+        let entry = settings.nodes.get(name)?;
+        let was = entry.was.as_deref().and_then(|it| it.rsplit('/').next());
+        let index = labels.iter().position(|(it, _)| it == label || Some(&**it) == was)?;
+        let is_same_owner = entry.owner.as_ref().is_none_or(|it| names_owner(planner, node, it));
+        // Another user's machine may have the same host name.
+        let is_meant = index < known && node_terms(name).iter().any(|it| named.contains(it));
+        (is_same_owner || is_meant)
+            .then(|| (name.clone(), labels.get(index).and_then(|it| it.1.clone())))
     })
 }
 

@@ -13,91 +13,55 @@
 //! The stacks are part of the state's digest, so what a released feature level records never changes. That includes the text of
 //! the fields that `resources/` reads.
 
+mod key;
+mod new_devices;
 mod older_edits;
 mod record;
+#[cfg(test)]
+mod tests;
 
+pub use key::{Identity, Part, Slot};
+pub use new_devices::adopt_new_devices;
 pub use older_edits::adopt_older_edits;
 pub(crate) use record::apply_and_record;
 
-use crate::id::Seq;
+use crate::id::{NodeId, Seq};
 use crate::settings::fields::{Action, Fields, ResourceKind};
 use crate::settings::resource::Lookup;
+use crate::state::Status;
 use crate::state::ledger::{Entry, EntryKind, Ledger};
 use cvlan_proto::v1::{FieldChange, LedgerReference, ResourceChange};
-use older_edits::UNKNOWN;
 use std::collections::BTreeSet;
-use std::fmt::Display;
 use std::sync::Arc;
 
-/// Begins the subject of each entry, which continues with `KIND/IDENTITY#PART`.
-const PREFIX: &str = "drift:";
-/// The part that stands for the resource itself. Its value is the id, and it has none while the resource is absent.
-pub const EXISTENCE: &str = "";
-/// The part that a rename changes.
-pub const NAME: &str = "name";
-
-/// A resource as a file identifies it: by its name, and not by its id, so that it stays the same if it is created again.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Slot {
-    pub kind: ResourceKind,
-    /// `CVLAN_ID/NAME` for a node or a DNS name, `ROUTER_ID/SUBNET` for a route, the id of a gateway or a user, else the name.
-    pub identity: String,
-}
-
 impl Slot {
-    pub fn new(kind: ResourceKind, identity: impl Display) -> Self {
-        Self { kind, identity: identity.to_string() }
-    }
-
-    pub fn node(cvlan: impl Display, name: &str) -> Self {
-        Self::new(ResourceKind::Node, format_args!("{cvlan}/{name}"))
-    }
-
-    fn of(kind: ResourceKind, id: &str, fields: &Fields) -> Self {
-        use ResourceKind::{Cvlan, Domain, Group, Name, Node, Route, Site};
-        match kind {
-            Cvlan | Group | Site => Self::new(kind, fields.text(NAME)),
-            Node | Name | Domain => {
-                Self::new(kind, format_args!("{}/{}", fields.text("cvlan"), fields.text(NAME)))
-            }
-            Route => {
-                let subnet = fields.list("localPrefix").iter().chain(fields.list("prefix")).next();
-                Self::new(
-                    kind,
-                    format_args!("{}/{}", fields.text("via"), subnet.map_or("", |it| it)),
-                )
-            }
-            _ => Self::new(kind, id),
-        }
-    }
-
-    fn subject(&self, part: &str) -> String {
-        format!("{PREFIX}{}/{}#{part}", self.kind.as_str(), self.identity)
-    }
-
     /// The edits of one setting, oldest first.
-    fn stack(&self, ledger: &Ledger, part: &str) -> Vec<Arc<Entry>> {
+    fn stack(&self, ledger: &Ledger, part: &Part) -> Vec<Arc<Entry>> {
         ledger.of_kind(&self.subject(part), EntryKind::Drifted)
     }
 
     /// The edits that the value of a field or member depends on.
-    pub fn edits_of(&self, ledger: &Ledger, part: &str) -> Vec<DriftEntry> {
-        let entries = [self.stack(ledger, part), self.stack(ledger, EXISTENCE)].concat();
+    pub fn edits_of(&self, ledger: &Ledger, part: &Part) -> Vec<DriftEntry> {
+        let entries = [self.stack(ledger, part), self.stack(ledger, &Part::Existence)].concat();
         entries.iter().filter_map(DriftEntry::of).collect()
     }
 
-    fn entries(&self, ledger: &Ledger) -> Vec<Arc<Entry>> {
-        ledger.with_prefix(self.subject(EXISTENCE)).cloned().collect()
+    pub fn edits(&self, ledger: &Ledger) -> Vec<DriftEntry> {
+        self.entries(ledger).filter_map(DriftEntry::of).collect()
+    }
+
+    fn entries<'l>(&self, ledger: &'l Ledger) -> impl Iterator<Item = &'l Arc<Entry>> + use<'l> {
+        ledger.with_prefix(self.subject(&Part::Existence))
     }
 
     /// Returns true if the slot was empty when the files last agreed, and a command has filled it since.
     fn was_empty(&self, ledger: &Ledger) -> bool {
-        self.stack(ledger, EXISTENCE).first().is_some_and(|it| it.values.is_empty())
+        self.stack(ledger, &Part::Existence).first().is_some_and(|it| it.values.is_empty())
     }
 
     /// The id of the resource that was here until a command renamed or deleted it.
     pub fn former_id(&self, ledger: &Ledger) -> Option<String> {
-        self.stack(ledger, EXISTENCE).first()?.values.first().cloned()
+        self.stack(ledger, &Part::Existence).first()?.values.first().cloned()
     }
 }
 
@@ -105,8 +69,7 @@ impl Slot {
 #[derive(Clone)]
 pub struct DriftEntry {
     pub slot: Slot,
-    /// [`EXISTENCE`], a field, or `FIELD/MEMBER`.
-    pub part: String,
+    pub part: Part,
     /// The first event of the command.
     pub event: u64,
     pub entry: Arc<Entry>,
@@ -114,31 +77,26 @@ pub struct DriftEntry {
 
 impl DriftEntry {
     fn of(entry: &Arc<Entry>) -> Option<Self> {
-        let (kind, rest) = entry.key.subject.strip_prefix(PREFIX)?.split_once('/')?;
-        let (identity, part) = rest.split_once('#')?;
-        Some(Self {
-            slot: Slot::new(ResourceKind::parse(kind)?, identity),
-            part: part.to_owned(),
-            event: entry.key.detail.parse().ok()?,
-            entry: entry.clone(),
-        })
+        let (slot, part) = Slot::parse_subject(&entry.key.subject)?;
+        Some(Self { slot, part, event: entry.key.detail.parse().ok()?, entry: entry.clone() })
     }
 
     pub fn all(ledger: &Ledger) -> impl Iterator<Item = Self> {
-        ledger.with_prefix(PREFIX.to_owned()).filter_map(Self::of)
+        ledger.with_prefix(key::PREFIX.to_owned()).filter_map(Self::of)
     }
 
     /// The reference that makes one value of this creation an edit of its own.
-    pub fn split_off(&self, part: &str) -> LedgerReference {
+    pub fn split_off(&self, part: &Part) -> LedgerReference {
         EntryKind::Drifted.key(self.slot.subject(part), self.event).to_reference(Seq(0))
     }
 
     pub fn is_creation(&self) -> bool {
-        self.part == EXISTENCE && self.entry.values.is_empty()
+        self.part == Part::Existence && self.entry.values.is_empty()
     }
 
-    pub fn field(&self) -> &str {
-        self.part.split_once('/').map_or(&self.part, |(field, _)| field)
+    /// The value before the edit; `None` for an edit from below feature level 12.
+    pub fn replaced(&self) -> Option<&[String]> {
+        Some(&*self.entry.values).filter(|it| *it != [older_edits::UNKNOWN])
     }
 }
 
@@ -168,7 +126,7 @@ fn is_same_value(field: &str, a: &[String], b: &[String]) -> bool {
 
 /// The change of one setting.
 pub struct PartChange {
-    part: String,
+    part: Part,
     /// The same change as a change set has it. A member of a set is in `before` or in `after`.
     pub change: FieldChange,
 }
@@ -179,14 +137,14 @@ pub fn split_into_parts(fields: impl IntoIterator<Item = FieldChange>) -> Vec<Pa
     for change in fields {
         if !change.is_set {
             let differs = !is_same_value(&change.field, &change.before, &change.after);
-            parts.extend(differs.then(|| PartChange { part: change.field.clone(), change }));
+            parts.extend(differs.then(|| PartChange { part: Part::of(&change.field), change }));
             continue;
         }
         let FieldChange { field, before, after, is_set } = change;
         let removed = before.into_iter().map(|member| (vec![member], Vec::new()));
         let added = after.into_iter().map(|member| (Vec::new(), vec![member]));
         parts.extend(removed.chain(added).map(|(before, after)| PartChange {
-            part: format!("{field}/{}", [before.concat(), after.concat()].concat()),
+            part: Part::member(&field, before.concat() + &after.concat()),
             change: FieldChange { field: field.clone(), before, after, is_set },
         }));
     }
@@ -200,17 +158,21 @@ pub struct Overwrite {
     pub edits: Vec<DriftEntry>,
 }
 
-/// A deletion does not undo the clearing of a field, and a node's addresses change with the range of its CVLAN. The
-/// fields of a rule have an effect only together.
-fn is_lost_by_deletion(edit: &DriftEntry, deletion: &ResourceChange) -> bool {
-    match (edit.slot.kind, edit.field()) {
-        (_, EXISTENCE) => true,
-        (ResourceKind::Node, "ipv4" | "ipv6") => false,
-        (kind, field) if kind.is_rule() && field != "description" => true,
-        (kind, field) if kind.field(field).is_set => {
-            edit.entry.values.iter().all(|it| it == UNKNOWN)
-        }
-        (_, field) => deletion.fields.iter().any(|it| it.field == field && !it.before.is_empty()),
+/// A deletion undoes neither a revocation nor the clearing of a field, and a node's addresses change with the range of its
+/// CVLAN. The fields of a rule have an effect only together.
+fn is_lost_by_deletion(ledger: &Ledger, edit: &DriftEntry, deletion: &ResourceChange) -> bool {
+    let (kind, field) = (edit.slot.kind, edit.part.field());
+    let value =
+        deletion.fields.iter().find(|it| it.field == field).map_or(&[][..], |it| &it.before);
+    let replaced_keys = || ledger.of_kind(&deletion.id, EntryKind::KeyReplaced);
+    match &edit.part {
+        Part::Existence | Part::Owner => true,
+        _ if ["ipv4", "ipv6"].contains(&field) && kind == ResourceKind::Node => false,
+        _ if field == "status" => value != [Status::Disabled.as_str()],
+        _ if field == "key" => replaced_keys().iter().all(|it| it.seq != edit.entry.seq),
+        _ if kind.is_rule() && field != "description" => true,
+        Part::Member(..) => edit.replaced().is_none_or(<[_]>::is_empty),
+        _ => !value.is_empty(),
     }
 }
 
@@ -233,15 +195,17 @@ pub fn overwrites(lookup: Lookup<'_>, item: &ResourceChange) -> Vec<Overwrite> {
         return Vec::new();
     }
     if is_creation || item.action == Action::Delete.as_str() {
-        let mut edits = Vec::from_iter(slot.entries(ledger).iter().filter_map(DriftEntry::of));
-        edits.retain(|it| is_creation || is_lost_by_deletion(it, item));
+        let mut edits = slot.edits(ledger);
+        edits.retain(|it| is_creation || is_lost_by_deletion(ledger, it, item));
+        let node = lookup.tenant.nodes.get(&NodeId::of(&item.id));
+        edits.extend(node.and_then(|it| new_devices::deferred_creation(ledger, it)));
         return Vec::from_iter(overwrite(None, edits));
     }
     let parts = split_into_parts(item.fields.iter().cloned()).into_iter();
     let overwritten = parts.filter_map(|PartChange { part, change }| {
         let mut edits = slot.edits_of(ledger, &part);
         // A creation has set no value where there is none.
-        edits.retain(|it| it.part != EXISTENCE || !change.before.is_empty());
+        edits.retain(|it| it.part != Part::Existence || !change.before.is_empty());
         overwrite(Some(change), edits)
     });
     overwritten.collect()

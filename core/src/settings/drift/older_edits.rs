@@ -1,8 +1,8 @@
 //! Turns the edits that version 0.5 has recorded into drift. It knows only those that affect access, and not the values that
 //! they replaced, so none of them is ever cancelled.
 
-use super::{EXISTENCE, Slot, Version};
-use crate::id::{TenantId, UserId};
+use super::{Part, Slot, Version};
+use crate::id::{CvlanId, TenantId, UserId};
 use crate::settings::fields::ResourceKind;
 use crate::settings::resource::Lookup;
 use crate::state::State;
@@ -42,25 +42,25 @@ pub fn adopt_older_edits(state: &mut State, id: TenantId) {
     record.last_older_rule = last_rule;
 }
 
-fn setting_of(lookup: Lookup<'_>, edit: &Entry) -> Option<(Slot, String)> {
+fn setting_of(lookup: Lookup<'_>, edit: &Entry) -> Option<(Slot, Part)> {
     let key = &edit.key;
     // The name of a device that was deleted or renamed.
     if key.kind == EntryKind::NameHeld {
-        return Some((Slot::node(&key.subject, &key.detail), EXISTENCE.to_owned()));
+        return Some((Slot::node(CvlanId::of(&key.subject), &key.detail), Part::Existence));
     }
     let (kind, identity) = Setting::parts_of(key)?;
     let kind = ResourceKind::parse(kind)?;
     let slot = match kind {
         ResourceKind::Node | ResourceKind::Cvlan => Version::read(lookup, kind, identity)?.slot,
-        _ => Slot::new(kind, identity),
+        _ => Slot::parse(kind, identity),
     };
     let is_user = |id| lookup.state.users.contains_key(&UserId::of(id));
     let part = match (kind, key.detail.strip_prefix('/')) {
-        (_, None) => key.detail.clone(),
-        (ResourceKind::Node, Some(tag)) => format!("tags/{tag}"),
-        (ResourceKind::Group, Some(id)) if is_user(id) => format!("users/{id}"),
-        (ResourceKind::Group, Some(id)) => format!("nodes/{id}"),
-        (_, Some(_)) => "to".to_owned(),
+        (_, None) => Part::of(&key.detail),
+        (ResourceKind::Node, Some(tag)) => Part::member("tags", tag),
+        (ResourceKind::Group, Some(id)) if is_user(id) => Part::member("users", id),
+        (ResourceKind::Group, Some(id)) => Part::member("nodes", id),
+        (_, Some(_)) => Part::of("to"),
     };
     Some((slot, part))
 }

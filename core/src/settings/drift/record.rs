@@ -1,18 +1,19 @@
 //! Maintains the stacks of edits. It compares the resource that an event names, before and after that event.
 
-use super::{DriftEntry, EXISTENCE, NAME, PartChange, Slot, Version};
+use super::new_devices::{adopt_new_devices, capacity, deferred_creation};
+use super::{DriftEntry, Part, PartChange, Slot, Version};
 use super::{adopt_older_edits, is_same_value, split_into_parts};
-use crate::event::{LEVEL_12, tenant_of};
+use crate::event::{LEVEL_12, LEVEL_13, tenant_of};
 use crate::fold::{self, time_ms};
-use crate::id::{CommandId, GroupId, NodeId, Seq, UserId};
+use crate::id::{CommandId, CvlanId, GroupId, NodeId, Seq, UserId};
 use crate::nouns::node::subject_of;
 use crate::policy::rule::Policy;
 use crate::settings::fields::{Fields, ResourceKind};
 use crate::settings::policy::rule_of;
 use crate::settings::policy_parts::differing_parts;
 use crate::settings::resource::Lookup;
-use crate::state::State;
-use crate::state::ledger::{Entry, EntryKey, EntryKind, Ledger};
+use crate::state::ledger::{EDITS_MAX, Entry, EntryKey, EntryKind, Ledger};
+use crate::state::{Group, State};
 use cvlan_proto::v1::{self, Event, event::Body};
 use cvlan_proto::v1::{change_event, cvlan_event, gateway_event, group_event, name_event};
 use cvlan_proto::v1::{node_event, route_event, site_event, user_event};
@@ -22,31 +23,80 @@ use std::sync::Arc;
 /// Maximum number of edits of one setting. The oldest and the newest ones stay.
 const STACK_MAX: usize = 32;
 /// No file writes these fields.
-const UNWRITTEN: [&str; 6] =
-    ["cvlan", "owner", "awaitsApproval", "replacedByToken", "source", "approved"];
+const UNWRITTEN: [&str; 5] = ["cvlan", "awaitsApproval", "replacedByToken", "source", "approved"];
 
 /// Applies an event to the state, and records the drift that it causes or ends.
 pub(crate) fn apply_and_record(state: &mut State, event: &Event) {
-    let target = event.body.as_ref().filter(|_| state.system.feature_level >= LEVEL_12);
-    let Some(target) = target.and_then(|body| Target::of(body, event)) else {
+    let body = event.body.as_ref().filter(|_| state.system.feature_level >= LEVEL_12);
+    let Some(target) = body.and_then(|body| Target::of(body, event)) else {
         return fold::apply(state, event);
     };
     let tenant = tenant_of(event);
     adopt_older_edits(state, tenant);
-    if let Some(tenant) = state.tenant_mut(tenant) {
-        Recorder { ledger: Arc::make_mut(&mut tenant.ledger), event }.begin();
+    let is_new_devices = |it: &v1::LedgerReference| {
+        Slot::parse_subject(&it.subject).is_some_and(|(slot, _)| slot == Slot::NEW_DEVICES)
+    };
+    if applied(event)
+        .and_then(|it| it.acknowledged.as_ref()?.items.first())
+        .is_some_and(is_new_devices)
+    {
+        adopt_new_devices(state, tenant);
+    }
+    if let Some(mut recorder) = Recorder::new(state, event) {
+        recorder.begin();
+        if recorder.defer_creation() {
+            return fold::apply(state, event);
+        }
     }
 
-    let before = Lookup::new(state, tenant).ok().map(|it| target.read(it));
+    let before =
+        Lookup::new(state, tenant).ok().map(|it| (target.read(it), Departure::of(it, event)));
     fold::apply(state, event);
     let after = Lookup::new(state, tenant).ok().map(|it| target.read(it));
-    let Some((before, after)) = before.zip(after) else { return };
-    let Some(tenant) = state.tenant_mut(tenant) else { return };
-    let mut recorder = Recorder { ledger: Arc::make_mut(&mut tenant.ledger), event };
-    match (before, after) {
-        (Reading::Policy(old), Reading::Policy(new)) => recorder.record_policy(&old, &new),
-        (Reading::Resource(old), Reading::Resource(new)) => recorder.record(old, new),
+    let Some(((before, departure), after)) = before.zip(after) else { return };
+    let Some(mut recorder) = Recorder::new(state, event) else { return };
+    match (before, after, departure) {
+        (Reading::Policy(old), Reading::Policy(new), _) => recorder.record_policy(&old, &new),
+        (Reading::Resource(Some(old)), _, Some(departure)) => recorder.depart(&old, &departure),
+        (Reading::Resource(old), Reading::Resource(new), _) => recorder.record(old, new),
         _ => {}
+    }
+}
+
+fn applied(event: &Event) -> Option<&v1::ChangeApplied> {
+    match &event.body {
+        Some(Body::Change(v1::ChangeEvent { kind: Some(change_event::Kind::Applied(e)) })) => {
+            Some(e)
+        }
+        _ => None,
+    }
+}
+
+/// The deletion of a node or user, from feature level 13. No event reports that it leaves its groups.
+struct Departure {
+    groups: Vec<Arc<Group>>,
+    /// The deletion cancels a creation that has no edit of its own.
+    is_new: bool,
+}
+
+impl Departure {
+    fn of(Lookup { state, tenant }: Lookup<'_>, event: &Event) -> Option<Self> {
+        let groups = tenant.groups.values();
+        match event.body.as_ref().filter(|_| state.system.feature_level >= LEVEL_13)? {
+            Body::Node(v1::NodeEvent { kind: Some(node_event::Kind::Deleted(e)) }) => {
+                let node = tenant.nodes.get(&NodeId::of(&e.node_id))?;
+                let groups = groups.filter(|it| it.nodes.contains(&node.id)).cloned().collect();
+                let ledger = &tenant.ledger;
+                let is_new = !ledger.has_pipeline() && deferred_creation(ledger, node).is_some();
+                Some(Self { groups, is_new })
+            }
+            Body::User(v1::UserEvent { kind: Some(user_event::Kind::Deleted(e)) }) => {
+                let id = UserId::of(&e.user_id);
+                let groups = groups.filter(|it| it.source.is_none() && it.users.contains(&id));
+                Some(Self { groups: groups.cloned().collect(), is_new: false })
+            }
+            _ => None,
+        }
     }
 }
 
@@ -147,7 +197,7 @@ fn read_group(lookup: Lookup<'_>, event: &v1::GroupUpdated) -> Option<Version> {
     let nodes = event.added_node_ids.iter().chain(&event.removed_node_ids);
     let users = event.added_user_ids.iter().chain(&event.removed_user_ids);
     let fields = Fields::default()
-        .with(NAME, &group.name)
+        .with(Part::Name.field(), &group.name)
         .with("description", &group.description)
         .with_list("nodes", nodes.filter(|id| group.nodes.contains(&NodeId::of(id))))
         .with_list("users", users.filter(|id| group.users.contains(&UserId::of(id))))
@@ -178,9 +228,19 @@ fn is_creatable(Version { slot, fields, .. }: &Version) -> bool {
 struct Recorder<'a> {
     ledger: &'a mut Ledger,
     event: &'a Event,
+    level: u32,
 }
 
-impl Recorder<'_> {
+impl<'a> Recorder<'a> {
+    fn new(state: &'a mut State, event: &'a Event) -> Option<Self> {
+        let level = state.system.feature_level;
+        Some(Self {
+            ledger: Arc::make_mut(&mut state.tenant_mut(tenant_of(event))?.ledger),
+            event,
+            level,
+        })
+    }
+
     /// Once a pipeline checks for drift, an apply without that check is an edit outside its files.
     fn begin(&mut self) {
         let record = self.ledger.drift.get_or_insert_default();
@@ -190,12 +250,7 @@ impl Recorder<'_> {
             record.first_seq = self.event.seq;
             record.is_files = false;
         }
-        let Some(Body::Change(v1::ChangeEvent {
-            kind: Some(change_event::Kind::Applied(applied)),
-        })) = &self.event.body
-        else {
-            return;
-        };
+        let Some(applied) = applied(self.event) else { return };
         let is_checked = applied.acknowledged.as_ref().is_some_and(|it| it.checked_drift());
         record.is_files = is_checked || !record.has_pipeline;
         record.has_pipeline |= is_checked;
@@ -209,10 +264,55 @@ impl Recorder<'_> {
         if reference.seq > 0 {
             return self.ledger.remove(&key);
         }
-        let resource = key.subject.split_inclusive('#').next().unwrap_or_default();
+        let Some((slot, _)) = Slot::parse_subject(&key.subject) else { return };
+        let resource = slot.subject(&Part::Existence);
         let creation = self.ledger.get(&EntryKind::Drifted.key(resource, &key.detail));
         if let Some(creation) = creation.filter(|_| self.ledger.get(&key).is_none()) {
-            self.ledger.insert(Entry { key, ..Entry::clone(creation) });
+            self.insert(Entry { key, ..Entry::clone(creation) });
+        }
+    }
+
+    /// Returns true if the event creates a node, and needs no edit of its own: see `new_devices.rs`.
+    fn defer_creation(&mut self) -> bool {
+        let Some(Body::Node(v1::NodeEvent { kind: Some(node_event::Kind::Created(e)) })) =
+            &self.event.body
+        else {
+            return false;
+        };
+        let is_deferred = self.level >= LEVEL_13
+            && (!self.ledger.has_pipeline() || capacity(self.ledger) == 0)
+            && Slot::node(CvlanId::of(&e.cvlan_id), &e.name).entries(self.ledger).next().is_none();
+        if is_deferred && self.is_edit() && Slot::NEW_DEVICES.entries(self.ledger).next().is_none()
+        {
+            self.push(&Slot::NEW_DEVICES, &Part::Existence, Vec::new());
+        }
+        is_deferred
+    }
+
+    /// A file may name a user in several places, and each place may belong to another repository. So the user's name gets an
+    /// edit for its entry in `users`, for the owners of nodes, for the policy, for groups at large, and for each of its own.
+    fn depart(&mut self, old: &Version, Departure { groups, is_new }: &Departure) {
+        let is_user = old.slot.kind == ResourceKind::User;
+        let member = Fields::default().with(if is_user { "users" } else { "nodes" }, &old.id);
+        for group in groups {
+            self.update(
+                &Slot::named(ResourceKind::Group, &group.name),
+                &member,
+                &Fields::default(),
+            );
+        }
+        if *is_new {
+            return self.clear(&old.slot);
+        }
+        self.delete(old);
+        if is_user {
+            let slot = Slot::deleted_user(old.fields.text(Part::Name.field()));
+            let groups = groups.iter().map(|it| Part::member("groups", it.id));
+            for part in
+                groups.chain([Part::Existence, Part::Owner, Part::of("groups"), Part::of("policy")])
+            {
+                self.push(&slot, &part, vec![old.id.clone()]);
+            }
         }
     }
 
@@ -255,7 +355,7 @@ impl Recorder<'_> {
 
     fn create(&mut self, new: &Version) {
         if !self.is_edit() || !is_creatable(new) {
-            return self.remove(new.slot.entries(self.ledger));
+            return self.clear(&new.slot);
         }
         // The edits of an earlier deletion have the values that the files know.
         if self.record_existence(&new.slot, None) {
@@ -265,7 +365,7 @@ impl Recorder<'_> {
 
     fn delete(&mut self, old: &Version) {
         if !self.is_edit() || !is_creatable(old) || old.slot.was_empty(self.ledger) {
-            return self.remove(old.slot.entries(self.ledger));
+            return self.clear(&old.slot);
         }
         self.record_existence(&old.slot, Some(&old.id));
         self.update(&old.slot, &old.fields, &Fields::default());
@@ -274,27 +374,28 @@ impl Recorder<'_> {
     /// The edits follow the resource. The name that the files know keeps an entry, because they would create it again.
     fn rename(&mut self, old: &Version, slot: &Slot) {
         let is_known =
-            !old.slot.was_empty(self.ledger) && old.slot.stack(self.ledger, NAME).is_empty();
-        for edit in old.slot.entries(self.ledger).iter().filter_map(DriftEntry::of) {
-            if edit.part != EXISTENCE || edit.entry.values.is_empty() {
+            !old.slot.was_empty(self.ledger) && old.slot.stack(self.ledger, &Part::Name).is_empty();
+        for edit in old.slot.edits(self.ledger) {
+            if edit.part != Part::Existence || edit.entry.values.is_empty() {
                 self.ledger.remove(&edit.entry.key);
                 let key = EntryKind::Drifted.key(slot.subject(&edit.part), edit.event);
                 self.ledger.insert(Entry { key, ..Entry::clone(&edit.entry) });
             }
         }
-        let mut ended = slot.stack(self.ledger, EXISTENCE);
+        let mut ended = slot.stack(self.ledger, &Part::Existence);
         ended.retain(|it| !self.is_edit() || it.values.contains(&old.id));
         self.remove(ended);
         if self.is_edit() && is_known {
-            self.push(&old.slot, EXISTENCE, vec![old.id.clone()]);
+            self.push(&old.slot, &Part::Existence, vec![old.id.clone()]);
         }
     }
 
     /// Returns true if the event cancels an earlier edit. Any id counts as the same resource.
     fn record_existence(&mut self, slot: &Slot, old_id: Option<&String>) -> bool {
-        let is_cancelled = self.pop(slot, EXISTENCE, |value| value.is_empty() == old_id.is_some());
+        let is_cancelled =
+            self.pop(slot, &Part::Existence, |value| value.is_empty() == old_id.is_some());
         if !is_cancelled {
-            self.push(slot, EXISTENCE, Vec::from_iter(old_id.cloned()));
+            self.push(slot, &Part::Existence, Vec::from_iter(old_id.cloned()));
         }
         is_cancelled
     }
@@ -304,6 +405,7 @@ impl Recorder<'_> {
         // A provider owns the users of its groups.
         let has_source = !new.list("source").is_empty();
         fields.retain(|it| !UNWRITTEN.contains(&&*it.field));
+        fields.retain(|it| self.level >= LEVEL_13 || it.field != Part::Owner.field());
         fields.retain(|it| !has_source || it.field != "users");
         for PartChange { part, change } in split_into_parts(fields) {
             if !self.is_edit() {
@@ -317,14 +419,14 @@ impl Recorder<'_> {
     }
 
     /// Removes the edit that replaced this value, and all later ones. Returns false if there is none.
-    fn pop(&mut self, slot: &Slot, part: &str, is_value: impl Fn(&[String]) -> bool) -> bool {
+    fn pop(&mut self, slot: &Slot, part: &Part, is_value: impl Fn(&[String]) -> bool) -> bool {
         let mut stack = slot.stack(self.ledger, part);
         let Some(first) = stack.iter().position(|it| is_value(&it.values)) else { return false };
         self.remove(stack.split_off(first));
         true
     }
 
-    fn push(&mut self, slot: &Slot, part: &str, values: Vec<String>) {
+    fn push(&mut self, slot: &Slot, part: &Part, values: Vec<String>) {
         let first_seq = self.ledger.drift.as_ref().map_or(self.event.seq, |it| it.first_seq);
         let key = EntryKind::Drifted.key(slot.subject(part), first_seq);
         if self.ledger.get(&key).is_some() {
@@ -335,13 +437,42 @@ impl Recorder<'_> {
             self.ledger.remove(&second.key);
         }
         let actor = self.event.actor.clone().unwrap_or_default();
-        self.ledger.insert(Entry {
+        self.insert(Entry {
             time_ms: time_ms(self.event),
             author: if actor.name.is_empty() { actor.kind } else { actor.name },
             reason: self.event.reason.clone(),
             values,
             ..Entry::new(key, Seq(self.event.seq))
         });
+    }
+
+    /// A full ledger drops its oldest edits. Unless those created devices, [`Slot::FORGOTTEN`] takes their place.
+    fn insert(&mut self, entry: Entry) {
+        // The first round may only replace an edit with that one.
+        for _ in 0..2 {
+            let is_full = self.level >= LEVEL_13 && self.ledger.drifted_count() >= EDITS_MAX;
+            let Some(oldest) = is_full.then(|| self.ledger.oldest_drifted().cloned()).flatten()
+            else {
+                break;
+            };
+            self.ledger.remove(&oldest.key);
+            let is_device = |it: DriftEntry| it.slot.kind == ResourceKind::Node && it.is_creation();
+            if !DriftEntry::of(&oldest).is_some_and(is_device) {
+                self.clear(&Slot::FORGOTTEN);
+                let subject = Slot::FORGOTTEN.subject(&Part::Existence);
+                let key = EntryKind::Drifted.key(subject, &oldest.key.detail);
+                self.ledger.insert(Entry {
+                    key,
+                    seq: Seq(self.event.seq),
+                    ..Entry::clone(&oldest)
+                });
+            }
+        }
+        self.ledger.insert(entry);
+    }
+
+    fn clear(&mut self, slot: &Slot) {
+        self.remove(slot.entries(self.ledger).cloned().collect());
     }
 
     fn remove(&mut self, entries: Vec<Arc<Entry>>) {

@@ -2,19 +2,21 @@
 //!
 //! A document agrees only about the settings that it manages, so one repository never ends the drift of another.
 
+use super::exists;
 use super::reused_names::{former_slot, occupant};
 use crate::document::entries::{Entries, EntryId, entries_of, route_key};
-use crate::document::export::{cvlan_name, node_name_by_id};
+use crate::document::export::node_name_by_id;
 use crate::document::path::Section;
 use crate::document::planner::Planner;
-use crate::document::renamed::{current_name, key_by_id};
+use crate::document::references::terms;
+use crate::document::renamed::{current_name, ids_in, key_by_id};
 use cvlan_core::dns::DnsName;
 use cvlan_core::id::{CvlanId, GroupId, NodeId, UserId};
 use cvlan_core::rules::LEVEL_12;
-use cvlan_core::settings::drift::{DriftEntry, EXISTENCE, NAME, Slot, overwrites};
+use cvlan_core::settings::drift::{DriftEntry, Identity, Part, Slot, overwrites};
 use cvlan_core::settings::{Lookup, Plan, ResourceKind};
-use cvlan_core::state::CvlanState;
 use cvlan_core::state::ledger::{EntryKey, Setting};
+use cvlan_core::state::{CvlanState, Node};
 use cvlan_proto::v1::{self, ResourceChange};
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -32,7 +34,7 @@ pub(in crate::document) fn acknowledge(
     plan: &mut Plan,
 ) {
     let ledger = &before.tenant.ledger;
-    let has_pipeline = ledger.drift.as_ref().is_some_and(|it| it.has_pipeline);
+    let has_pipeline = ledger.has_pipeline();
     // An apply without the check writes no event for this alone.
     let is_files = request.fail_on_drift()
         || !has_pipeline
@@ -50,14 +52,17 @@ pub(in crate::document) fn acknowledge(
         &touched(wanted) - &touched(&plan.items)
     };
     let scope = Scope::new(planner, request, settings);
-    let agreed =
-        DriftEntry::all(ledger).filter(|it| !kept.contains(&it.entry.key) && scope.manages(it));
+    // A full ledger has more edits than one apply can end.
+    let others = DriftEntry::all(ledger).filter(|it| it.slot != Slot::FORGOTTEN);
+    let edits = Slot::FORGOTTEN.edits(ledger).into_iter().chain(others);
+    let agreed = edits.filter(|it| !kept.contains(&it.entry.key) && scope.manages(it));
     let agreed = agreed.flat_map(|edit| {
         let unmanaged = scope.unmanaged_values(&edit).into_iter().map(|part| edit.split_off(&part));
         Vec::from_iter(unmanaged.chain([edit.entry.key.to_reference(edit.entry.seq)]))
     });
     let agreed = Vec::from_iter(agreed.take(AGREED_MAX));
     if agreed.is_empty()
+        && planner.new_devices.is_none()
         && plan.items.is_empty()
         && plan.basis.acknowledged.is_none()
         && has_pipeline
@@ -65,6 +70,8 @@ pub(in crate::document) fn acknowledge(
         return;
     }
     let references = plan.basis.acknowledged.get_or_insert_default();
+    // The log looks for it in the first item.
+    references.items.splice(..0, planner.new_devices.clone());
     references.items.extend(agreed);
     references.outline = planner.outline;
     references.checked_drift = request.fail_on_drift().then_some(true);
@@ -77,6 +84,8 @@ pub(super) struct Scope<'p> {
     pub listed: Entries,
     /// The kinds of which the document lists every resource that it wants.
     pub complete: BTreeSet<ResourceKind>,
+    /// The terms that the plan skips.
+    pub absent: BTreeSet<String>,
 }
 
 impl<'p> Scope<'p> {
@@ -103,13 +112,23 @@ impl<'p> Scope<'p> {
             planner,
             listed: listed.collect(),
             complete: pruned.map(Section::kind).chain(lists).collect(),
+            absent: planner.absent_terms(),
         }
     }
 
     fn manages(&self, edit: &DriftEntry) -> bool {
         let kind = edit.slot.kind;
-        if kind == ResourceKind::Servers {
-            return self.listed.contains_key(&(kind, edit.field().to_owned()));
+        let (planner, field) = (self.planner, edit.part.field());
+        match &edit.slot.identity {
+            Identity::DeletedUser(name) => return self.manages_deletion(name, &edit.part),
+            Identity::Forgotten => {
+                return planner.overwritable.iter().any(|it| it.contains(&edit.event));
+            }
+            Identity::NewDevices => return false,
+            _ if kind == ResourceKind::Servers => {
+                return self.listed.contains_key(&(kind, field.to_owned()));
+            }
+            _ => {}
         }
         // The document has the new holder of a name that the edit has released.
         let reused = former_slot(edit).filter(|it| occupant(&self.planner.original, it).is_some());
@@ -125,22 +144,81 @@ impl<'p> Scope<'p> {
         };
         let id = (kind, key);
         let Some(entry) = self.listed.get(&id) else { return self.manages_unlisted(edit, &id) };
-        if kind == ResourceKind::Node && self.planner.absent_machines.contains(&id.1) {
+        if self.skips(&id, entry, edit) {
             return false;
         }
         let is_stated = |field| entry.get(field).is_some_and(|it: &Value| !it.is_null());
-        match edit.field() {
-            EXISTENCE | NAME => true,
-            "disabled" => !self
+        match &edit.part {
+            Part::Existence | Part::Name | Part::Owner => true,
+            _ if field == "disabled" => !self
                 .planner
                 .kept_disabled
                 .contains(&Setting::new(kind.as_str(), &id.1).field("disabled")),
-            field => is_stated(field) || kind.is_policy() && field != "description",
+            _ => is_stated(field) || kind.is_policy() && field != "description",
         }
     }
 
+    /// Returns true if the plan skips the entry, or a reference that may mean a node or user which the edit has removed. A later
+    /// plan would undo the edit, once that name exists.
+    fn skips(&self, id: &EntryId, entry: &Value, edit: &DriftEntry) -> bool {
+        let planner = self.planner;
+        if planner.skipped.contains(id)
+            || id.0 == ResourceKind::Node && planner.absent_machines.contains(&id.1)
+        {
+            return true;
+        }
+        let lookup = Lookup { state: &planner.scratch.state, tenant: planner.tenant() };
+        let is_renamed = |node: &Node| {
+            let edits = Slot::node(node.cvlan, &node.name).edits(&planner.original.ledger);
+            let mut former = edits.iter().filter_map(former_slot).filter_map(|it| self.key_of(&it));
+            former.any(|it| planner.absent_machines.contains(&it))
+        };
+        let is_unmatched = |id| {
+            let node = lookup.tenant.nodes.get(&NodeId(id));
+            !exists(lookup, id)
+                || node.is_some_and(|it| planner.mismatch(it).is_some() || is_renamed(it))
+        };
+        let field = edit.part.field();
+        edit.replaced().is_none_or(|it| ids_in(it).into_iter().any(is_unmatched))
+            && entry
+                .get(field)
+                .is_some_and(|it| terms(id, field, it).iter().any(|it| self.absent.contains(it)))
+    }
+
+    /// Only a checked plan shows that the document does not name the deleted user: see `outdated.rs`.
+    fn manages_deletion(&self, name: &str, part: &Part) -> bool {
+        let planner = self.planner;
+        let lists = |kind| self.listed.keys().any(|it| it.0 == kind);
+        let has_policy = self.complete.contains(&ResourceKind::Rule);
+        planner.fails_on_drift()
+            && match part {
+                Part::Owner => {
+                    lists(ResourceKind::Node) || self.complete.contains(&ResourceKind::Node)
+                }
+                _ if !planner.shows_users => false,
+                // A request does not show an empty section. It is taken for granted in the export of a tenant without users.
+                Part::Existence => {
+                    let mut users = planner.scratch.state.users_of(planner.tenant_id);
+                    lists(ResourceKind::User)
+                        || has_policy
+                            && lists(ResourceKind::Cvlan)
+                            && users.all(|it| *it.name == *name)
+                }
+                Part::Member(_, group) => key_by_id(planner.tenant(), ResourceKind::Group, group)
+                    .is_none_or(|key| {
+                        self.listed
+                            .get(&(ResourceKind::Group, key))
+                            .is_some_and(|it| it.get("users").is_some())
+                    }),
+                _ if part.field() == Section::Groups.as_str() => {
+                    lists(ResourceKind::Group) || self.complete.contains(&ResourceKind::Group)
+                }
+                _ => has_policy,
+            }
+    }
+
     /// The tags, members and description of a created node or group that its entry omits.
-    fn unmanaged_values(&self, edit: &DriftEntry) -> Vec<String> {
+    fn unmanaged_values(&self, edit: &DriftEntry) -> Vec<Part> {
         let tenant = &self.planner.original;
         let entry = self.key_of(&edit.slot).and_then(|key| self.listed.get(&(edit.slot.kind, key)));
         let id = occupant(tenant, &edit.slot).filter(|_| edit.is_creation());
@@ -148,21 +226,20 @@ impl<'p> Scope<'p> {
 
         let mut parts = Vec::new();
         if let Some(node) = tenant.nodes.get(&NodeId(id)) {
-            parts.extend(node.tags.iter().map(|tag| format!("tags/{tag}")));
-            parts
-                .extend((!node.details.description().is_empty()).then(|| "description".to_owned()));
+            parts.extend(node.tags.iter().map(|tag| Part::member("tags", tag)));
+            parts.extend((!node.details.description().is_empty()).then(|| Part::of("description")));
         } else if let Some(group) = tenant.groups.get(&GroupId(id)) {
-            parts.extend(group.nodes.iter().map(|id| format!("nodes/{id}")));
+            parts.extend(group.nodes.iter().map(|id| Part::member("nodes", id)));
             parts.extend(
                 group
                     .users
                     .iter()
                     .filter(|_| group.source.is_none())
-                    .map(|id| format!("users/{id}")),
+                    .map(|id| Part::member("users", id)),
             );
-            parts.extend((!group.description.is_empty()).then(|| "description".to_owned()));
+            parts.extend((!group.description.is_empty()).then(|| Part::of("description")));
         }
-        parts.retain(|part| part.split('/').next().and_then(|field| entry.get(field)).is_none());
+        parts.retain(|part| entry.get(part.field()).is_none());
         parts
     }
 
@@ -178,7 +255,8 @@ impl<'p> Scope<'p> {
             _ => false,
         };
         if is_kept {
-            return false;
+            // The document leaves the node to its owner.
+            return edit.part == Part::Owner && self.complete.contains(kind);
         }
         let is_listed = |name| self.listed.contains_key(&(*kind, name));
         self.complete.contains(kind)
@@ -195,20 +273,23 @@ impl<'p> Scope<'p> {
         if planned.is_some() {
             return planned;
         }
-        let cvlan = |id: &str| tenant.cvlans.get(&CvlanId::of(id)).map(|it| &it.record);
-        let (parent, name) = identity.split_once('/').unwrap_or((identity, ""));
-        Some(match kind {
-            ResourceKind::Gateway => cvlan(identity)?.name.to_string(),
-            ResourceKind::Node => format!("{}/{name}", cvlan(parent)?.name),
-            ResourceKind::Name | ResourceKind::Domain => {
-                let short = DnsName::from_stored(name).short(cvlan(parent)?);
-                format!("{}/{short}", cvlan_name(tenant, CvlanId::of(parent)))
+        let cvlan = |id: &CvlanId| tenant.cvlans.get(id).map(|it| &it.record);
+        Some(match identity {
+            Identity::Name(name) | Identity::DeletedUser(name) => name.clone(),
+            Identity::Id(id) if *kind == ResourceKind::User => {
+                self.planner.scratch.state.users.get(&UserId(*id))?.name.to_string()
             }
-            ResourceKind::Route => route_key(name, &node_name_by_id(tenant, NodeId::of(parent))?),
-            ResourceKind::User => {
-                self.planner.scratch.state.users.get(&UserId::of(identity))?.name.to_string()
+            Identity::Id(id) => cvlan(&CvlanId(*id))?.name.to_string(),
+            Identity::InCvlan(id, name) if *kind == ResourceKind::Node => {
+                format!("{}/{name}", cvlan(id)?.name)
             }
-            _ => identity.clone(),
+            Identity::InCvlan(id, name) => {
+                format!("{}/{}", cvlan(id)?.name, DnsName::from_stored(name).short(cvlan(id)?))
+            }
+            Identity::Route(router, subnet) => {
+                route_key(subnet, &node_name_by_id(tenant, *router)?)
+            }
+            Identity::NewDevices | Identity::Forgotten => return None,
         })
     }
 }

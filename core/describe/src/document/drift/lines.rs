@@ -9,6 +9,7 @@ use crate::document::export::server_settings;
 use crate::document::export::{export, node_name, owner_name};
 use crate::document::path::invalid;
 use crate::document::planner::Planner;
+use crate::document::references::terms;
 use cvlan_core::Meta;
 use cvlan_core::id::NodeId;
 use cvlan_core::machine::Context;
@@ -25,10 +26,11 @@ pub(super) struct Patch {
     pub remove: v1::Settings,
 }
 
-/// `rest` is the plan without the parts that overwrite edits. `needed` has the ids that those edits refer to.
+/// `request` has the corrected form of the `submitted` document. `rest` is its plan without the parts that overwrite edits.
+/// `needed` has the ids that those edits refer to.
 pub(super) fn patch(
     planner: &Planner,
-    request: &v1::ApplyRequest,
+    (submitted, request): (&v1::Settings, &v1::ApplyRequest),
     (state, context): (&State, &Context),
     rest: &[ResourceChange],
     needed: &BTreeSet<Uuid>,
@@ -46,7 +48,7 @@ pub(super) fn patch(
     let wanted = exported(&planner.scratch.state)?;
     let merged = exported(&scratch.state)?;
     let settings = request.settings.clone().unwrap_or_default();
-    let Scope { listed, complete, .. } = Scope::new(planner, request, &settings);
+    let Scope { listed, complete, absent, .. } = Scope::new(planner, request, &settings);
 
     // A file may spell a test differently.
     let is_listed = |id: &(ResourceKind, String)| {
@@ -64,13 +66,17 @@ pub(super) fn patch(
     remove.extend(Vec::from_iter(orphans.map(|(id, entry)| (id.clone(), entry.clone()))));
     // A renamed resource, or a route through one, has a new key.
     let renamed = BTreeSet::from_iter(remove.keys().map(|(kind, _)| kind));
-    let awaited = awaited_references(planner);
     let put = merged.iter().filter_map(|(id, new)| {
         let entry = match wanted.get(id) {
             Some(old) if old == new => return None,
             Some(_) if id.0 == ResourceKind::Servers => new.clone(),
-            Some(old) => with_changes(listed.get(id)?, [old, new], &awaited),
-            None if complete.contains(&id.0) || renamed.contains(&id.0) => new.clone(),
+            Some(old) => with_changes(id, listed.get(id)?, [old, new], &absent),
+            None if complete.contains(&id.0)
+                || renamed.contains(&id.0)
+                || listed.contains_key(id) =>
+            {
+                new.clone()
+            }
             None => return None,
         };
         Some((id.clone(), entry))
@@ -79,45 +85,51 @@ pub(super) fn patch(
     // A new section `nodes` would make --prune delete every device.
     if !settings.nodes.is_empty() || complete.contains(&ResourceKind::Node) {
         put.extend(
-            owner_entries(planner, needed)
+            needed_entries(planner, needed)
                 .filter(|(id, _)| !listed.contains_key(id) && !put.contains_key(id))
                 .collect::<Vec<_>>(),
         );
     }
 
+    let (submitted, corrected) = (entries_of(submitted), entries_of(&settings));
+    for (id, entry) in corrected.iter().filter(|(id, it)| submitted.get(id) != Some(it)) {
+        if !remove.contains_key(id) {
+            put.entry(id.clone()).or_insert_with(|| entry.clone());
+        }
+    }
+    remove.extend(
+        submitted
+            .into_iter()
+            .filter(|(id, _)| !corrected.contains_key(id) && !put.contains_key(id)),
+    );
+
     let document = |entries| document_of(entries).map_err(|error| invalid(error.to_string()));
     Ok(Patch { put: document(put)?, remove: document(remove)? })
 }
 
-/// A document refers to a user's node only if it lists that node with its owner.
-fn owner_entries(
+/// A document refers to a user's node only if it lists that node with its owner. Another machine needs an entry too, or
+/// its deletion would make the document invalid.
+fn needed_entries(
     planner: &Planner,
     needed: &BTreeSet<Uuid>,
 ) -> impl Iterator<Item = (EntryId, Value)> {
     let nodes = needed.iter().filter_map(|id| planner.original.nodes.get(&NodeId(*id)));
     nodes.filter(|it| !it.is_ephemeral()).filter_map(|node| {
-        let owner = owner_name(&planner.scratch.state, node)?;
-        Some(((ResourceKind::Node, node_name(&planner.original, node)), json!({"owner": owner})))
+        let entry = match owner_name(&planner.scratch.state, node) {
+            Some(owner) => json!({"owner": owner}),
+            None => node.has_client().then(|| json!({}))?,
+        };
+        Some(((ResourceKind::Node, node_name(&planner.original, node)), entry))
     })
 }
 
-/// Each spelling of the machines and users that the document lists and the plan skips.
-fn awaited_references(planner: &Planner) -> BTreeSet<String> {
-    let machines = planner.absent_machines.iter().filter_map(|it| it.split_once('/'));
-    let machines = machines.flat_map(|(cvlan, name)| {
-        [
-            name.to_owned(),
-            format!("{cvlan}/{name}"),
-            format!("node:{name}"),
-            format!("node:{name}.{cvlan}"),
-        ]
-    });
-    let users = planner.absent_users.iter().flat_map(|name| [name.clone(), format!("user:{name}")]);
-    machines.chain(users).collect()
-}
-
 /// The document's own entry, with the fields in which `new` differs from `old`. Its lists keep their awaited members.
-fn with_changes(entry: &Value, [old, new]: [&Value; 2], awaited: &BTreeSet<String>) -> Value {
+fn with_changes(
+    id: &EntryId,
+    entry: &Value,
+    [old, new]: [&Value; 2],
+    absent: &BTreeSet<String>,
+) -> Value {
     let mut fields = entry.as_object().cloned().unwrap_or_default();
     let names = [old, new].into_iter().filter_map(Value::as_object).flat_map(|it| it.keys());
     // An omitted `disabled` would enable a rule that these changes turn into a deny rule.
@@ -127,7 +139,7 @@ fn with_changes(entry: &Value, [old, new]: [&Value; 2], awaited: &BTreeSet<Strin
             continue;
         };
         let is_skipped = |item: &&Value| {
-            item.as_str().is_some_and(|it| awaited.contains(it))
+            terms(id, name, item).iter().any(|it| absent.contains(it))
                 && !old.get(name).and_then(Value::as_array).is_some_and(|it| it.contains(item))
         };
         if let Some((list, own)) =

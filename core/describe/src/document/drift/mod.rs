@@ -3,23 +3,28 @@
 
 mod agreement;
 mod lines;
+mod outdated;
 #[cfg(test)]
 mod property_tests;
 mod reused_names;
 #[cfg(test)]
+mod skip_tests;
+#[cfg(test)]
 mod tests;
 
 pub(super) use agreement::acknowledge;
+pub(super) use outdated::{Correction, correct};
 
 use crate::document::PlanError;
 use crate::document::path::invalid;
 use crate::document::planner::Planner;
 use crate::document::renamed::ids_in;
+use cvlan_core::id::{CvlanId, GroupId, NodeId, UserId};
 use cvlan_core::machine::Context;
 use cvlan_core::name::plural;
 use cvlan_core::rejection::{Rejection, level_needed};
 use cvlan_core::rules::{LEVEL_12, timestamp};
-use cvlan_core::settings::drift::{DriftEntry, Overwrite, overwrites};
+use cvlan_core::settings::drift::{DriftEntry, Overwrite, Slot, overwrites};
 use cvlan_core::settings::{Action, Lookup, Plan, SettingNames};
 use cvlan_core::state::State;
 use cvlan_core::state::ledger::Entry;
@@ -66,10 +71,10 @@ struct Conflict<'p> {
     overwrites: Vec<Overwrite>,
 }
 
-/// Fails if the reviewed plan overwrites an edit that is not among `named`.
+/// Fails if the reviewed plan overwrites an edit that is not among `named`, or if the submitted document had to be corrected.
 pub(super) fn check(
     planner: &Planner,
-    request: &v1::ApplyRequest,
+    documents: (&v1::Settings, &v1::ApplyRequest),
     before: (&State, &Context),
     plan: &Plan,
     named: &BTreeSet<u64>,
@@ -80,14 +85,16 @@ pub(super) fn check(
     let undone = BTreeSet::from_iter(&plan.basis.undone);
     let is_named = |it: &DriftEntry| named.contains(&it.event) || undone.contains(&it.entry.seq.0);
     let reused = ReusedNames::of(lookup.tenant, &plan.items);
+    let forgotten = Slot::FORGOTTEN.edits(&lookup.tenant.ledger);
     let conflicts = Vec::from_iter(plan.items.iter().map(|item| {
         let mut overwrites = overwrites(lookup, item);
         overwrites.extend(reused.overwrites(item));
+        overwrites.push(Overwrite { change: None, edits: forgotten.clone() });
         overwrites.iter_mut().for_each(|it| it.edits.retain(|edit| !is_named(edit)));
         overwrites.retain(|it| !it.edits.is_empty());
         Conflict { item, overwrites }
     }));
-    if conflicts.iter().all(|it| it.overwrites.is_empty()) {
+    if planner.corrections.is_empty() && conflicts.iter().all(|it| it.overwrites.is_empty()) {
         return Ok(());
     }
 
@@ -97,13 +104,28 @@ pub(super) fn check(
         tenant: planner.tenant_id,
         shows_users: planner.shows_users,
     };
-    let mut drift = list_edits(&conflicts, &names);
+    let mut drift = list_edits(&conflicts, &planner.corrections, &names);
     let needed = needed_ids(&conflicts);
     let rest = harmless_part(&conflicts, &needed);
-    let patch = lines::patch(planner, request, (state, context), &rest, &needed)?;
+    let patch = lines::patch(planner, documents, (state, context), &rest, &needed)?;
     drift.put = Some(patch.put);
     drift.remove = Some(patch.remove);
-    Err(PlanError { rejection: rejection(&drift), drift: Some(Box::new(drift)) })
+    let mut rejection = rejection(&drift);
+    if let Some(edit) = forgotten.iter().find(|it| !is_named(it)) {
+        rejection.detail += &format!(
+            "; the tenant has too many edits, and has forgotten those up to event {}, so any change may overwrite one",
+            edit.event
+        );
+    }
+    Err(PlanError { rejection, drift: Some(Box::new(drift)) })
+}
+
+/// For an id in a selector or in a list of members.
+fn exists(Lookup { state, tenant }: Lookup<'_>, id: Uuid) -> bool {
+    tenant.nodes.contains_key(&NodeId(id))
+        || state.users.contains_key(&UserId(id))
+        || tenant.groups.contains_key(&GroupId(id))
+        || tenant.cvlans.contains_key(&CvlanId(id))
 }
 
 /// The resources that the overwritten values refer to.
@@ -188,22 +210,37 @@ impl Conflict<'_> {
     }
 }
 
-fn list_edits(conflicts: &[Conflict<'_>], names: &SettingNames<'_>) -> v1::Drift {
+fn list_edits(
+    conflicts: &[Conflict<'_>],
+    corrections: &[Correction],
+    names: &SettingNames<'_>,
+) -> v1::Drift {
+    // The indexes continue from the conflicts into the corrections.
+    let edits = conflicts.iter().enumerate().flat_map(|(index, conflict)| {
+        conflict
+            .overwrites
+            .iter()
+            .flat_map(|it| &it.edits)
+            .map(move |it| (it.event, &it.entry, index))
+    });
+    let corrected =
+        corrections.iter().zip(conflicts.len()..).map(|(it, index)| (it.event, &it.entry, index));
     let mut by_event = BTreeMap::<u64, (&Entry, BTreeSet<usize>)>::new();
-    for (index, conflict) in conflicts.iter().enumerate() {
-        for edit in conflict.overwrites.iter().flat_map(|it| &it.edits) {
-            by_event.entry(edit.event).or_insert((&edit.entry, BTreeSet::new())).1.insert(index);
-        }
+    for (event, entry, index) in edits.chain(corrected) {
+        by_event.entry(event).or_insert((entry, BTreeSet::new())).1.insert(index);
     }
     let visible = |text: &String| if names.shows_users { text.clone() } else { String::new() };
     let edits = by_event.iter().take(EDITS_MAX).map(|(event, (entry, indexes))| {
-        let shown = indexes.iter().take(RESOURCES_MAX).filter_map(|at| conflicts.get(*at));
+        let shown = indexes.iter().take(RESOURCES_MAX).filter_map(|at| match conflicts.get(*at) {
+            Some(conflict) => Some(names.display(&conflict.against(*event))),
+            None => Some(corrections.get(at - conflicts.len())?.change.clone()),
+        });
         v1::DriftEdit {
             event: *event,
             time: (entry.time_ms > 0).then(|| timestamp(entry.time_ms)),
             author: visible(&entry.author),
             reason: visible(&entry.reason),
-            changes: shown.map(|it| names.display(&it.against(*event))).collect(),
+            changes: shown.collect(),
             omitted: indexes.len().saturating_sub(RESOURCES_MAX) as u32,
         }
     });

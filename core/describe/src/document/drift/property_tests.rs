@@ -1,11 +1,13 @@
 //! Seeded histories of commits amid manual edits. The oracle knows only three exports: the agreed, the current and the next.
 
+use super::skip_tests::delete_user;
 use super::tests::{Pipeline as _, SECTIONS, checked, with_lines};
 use crate::document::entries::{Entries, document_of, entries_of, route_key};
 use crate::document::tests::{Documents as _, key, office, request};
 use cvlan_core::rng::Rng;
 use cvlan_core::settings::ResourceKind::{self, Cvlan, Group, Name, Node, Route, Rule, Service};
-use cvlan_core::testing::{World, tenant};
+use cvlan_core::testing::fleet::update;
+use cvlan_core::testing::{World, tenant, user_create};
 use cvlan_proto::v1;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,6 +17,8 @@ const STEPS: usize = 60;
 /// A manual rename turns one name of a pair into the other.
 const NAMES: [(ResourceKind, [&str; 2]); 3] =
     [(Node, ["web", "www"]), (Node, ["printer", "plotter"]), (Group, ["ops", "sre"])];
+
+const SETS: [&str; 3] = ["tags", "nodes", "users"];
 
 /// The value of each setting, by entry and by field or member.
 type Values = BTreeMap<(String, String), String>;
@@ -28,7 +32,7 @@ fn values_of(settings: &v1::Settings) -> Values {
         set(String::new(), &json!(true));
         for (field, value) in entry.as_object().unwrap() {
             match value {
-                Value::Array(members) if ["tags", "nodes"].contains(&&**field) => {
+                Value::Array(members) if SETS.contains(&&**field) => {
                     members.iter().for_each(|it| set(format!("{field}/{it}"), &json!(true)));
                 }
                 _ if [json!(""), json!([]), json!(false)].contains(value) => {}
@@ -71,8 +75,16 @@ fn edit(rng: &mut Rng, settings: &v1::Settings) -> Option<v1::Settings> {
     };
     let [web, printer, ops] = [0, 1, 2].map(current);
     let node = pick(rng, &[web, printer]);
-    let selector =
-        pick(rng, &["any".into(), "tag:a".into(), format!("node:{node}"), format!("group:{ops}")]);
+    let selector = pick(
+        rng,
+        &[
+            "any".into(),
+            "tag:a".into(),
+            format!("node:{node}"),
+            format!("group:{ops}"),
+            "user:bob".into(),
+        ],
+    );
     let ports = json!([pick(rng, &["tcp/22", "tcp/80", "db"])]);
     let rule = pick(rng, &["r1", "r2"]).to_owned();
     let text = json!(pick(rng, &["", "x", "y"]));
@@ -88,7 +100,8 @@ fn edit(rng: &mut Rng, settings: &v1::Settings) -> Option<v1::Settings> {
         (Node, any_node, "description", text.clone()),
         (Node, format!("net/{printer}"), "", json!({"key": key(100 + rng.below(100) as u8)})),
         (Node, "net/tv".into(), "", json!({"key": key(200 + rng.below(50) as u8)})),
-        (Group, ops.into(), "", json!({"nodes": [format!("net/{node}")]})),
+        (Group, ops.into(), "", json!({"nodes": [format!("net/{node}")], "users": []})),
+        (Group, ops.into(), "users", json!("bob")),
         (Group, ops.into(), "nodes", json!(format!("net/{node}"))),
         (Group, ops.into(), "description", text.clone()),
         (
@@ -138,7 +151,7 @@ fn set(entries: &mut Entries, id: (ResourceKind, String), field: &str, value: Va
         entry.retain(|name, _| !["allow", "deny"].contains(&&**name));
     }
     let current = entry.entry(field).or_insert(json!([]));
-    match current.as_array_mut().filter(|_| ["tags", "nodes"].contains(&field)) {
+    match current.as_array_mut().filter(|_| SETS.contains(&field)) {
         Some(members) if members.contains(&value) => members.retain(|it| *it != value),
         Some(members) => members.push(value),
         None => *current = value,
@@ -161,6 +174,9 @@ struct Coverage {
     successes_amid_edits: usize,
     copies: usize,
     overwrites: usize,
+    new_owners: usize,
+    leavers: usize,
+    namesakes: usize,
 }
 
 struct History {
@@ -170,18 +186,22 @@ struct History {
     /// The tenant after the last successful run. A commit has to be valid for it.
     reviewed: World,
     agreed: Values,
+    /// `bob` was deleted since that run.
+    has_leaver: bool,
 }
 
 impl History {
     fn new(seed: u64) -> Self {
         let mut world = office();
-        // The users and the split DNS domains belong to another repository.
-        let files = v1::Settings { users: BTreeMap::new(), ..world.exported() };
+        world.ok(user_create(Some(1), 2, "bob", "member"));
+        // The split DNS domains belong to another repository.
+        let files = world.exported();
         world.run(&checked(&files)).unwrap();
         Self {
             rng: Rng(seed),
             reviewed: world.clone(),
             agreed: values_of(&world.exported()),
+            has_leaver: false,
             world,
             files,
         }
@@ -211,15 +231,42 @@ impl History {
             return;
         }
         let section = if kind == Node { "nodes" } else { "groups" };
-        self.world
-            .run(&request(json!({section: {qualified(kind, new): {"was": old}}}), &[]))
-            .unwrap();
+        let mut entry = json!({"was": old});
+        if let Some(owner) = entries[&(kind, qualified(kind, old))].get("owner") {
+            entry["owner"] = owner.clone();
+        }
+        self.world.run(&request(json!({section: {qualified(kind, new): entry}}), &[])).unwrap();
         let rename = |text: &String| text.replace(old, new);
         let renamed = self
             .agreed
             .iter()
             .map(|((entry, part), value)| ((rename(entry), rename(part)), rename(value)));
         self.agreed = renamed.collect();
+    }
+
+    fn hand_over(&mut self) {
+        let (node, owner) =
+            (pick(&mut self.rng, &[1, 2]), pick(&mut self.rng, &["", "ann", "bob"]));
+        // The node or the user may be gone.
+        drop(self.world.when(Default::default(), update(node, json!({"owner": owner}))));
+    }
+
+    fn has_bob(&self) -> bool {
+        self.world.state.user_find(tenant(1), "bob").is_some()
+    }
+
+    /// Deletes `bob`, or creates another user with that name.
+    fn replace_user(&mut self) {
+        if let Some(bob) = self.world.state.user_find(tenant(1), "bob") {
+            // An export shows the id in the rules that had the name.
+            let id = format!("user:{}", bob.id);
+            self.agreed.values_mut().for_each(|it| *it = it.replace("user:bob", &id));
+            self.world.ok(delete_user(&self.world, "bob"));
+            self.has_leaver = true;
+        }
+        if self.rng.below(2) == 0 {
+            self.world.ok(user_create(Some(1), self.world.seq.into(), "bob", "basic"));
+        }
     }
 
     fn run_other_repository(&mut self) {
@@ -245,8 +292,18 @@ impl History {
                 stated.get(*key) != current.get(*key)
                     || !stated.contains_key(&(key.0.clone(), String::new()))
             };
-            assert!(edits.iter().any(is_contested), "no edit explains {}", json!(drift));
-            if self.rng.below(4) == 0 && self.overwrite(&drift) {
+            let names_leaver = self.has_leaver && json!(self.files).to_string().contains("bob");
+            assert!(
+                names_leaver || edits.iter().any(is_contested),
+                "no edit explains {}",
+                json!(drift)
+            );
+            coverage.new_owners += usize::from(json!(drift.edits).to_string().contains("owner"));
+            coverage.leavers += usize::from(names_leaver && !self.has_bob());
+            coverage.namesakes += usize::from(names_leaver && self.has_bob());
+            // No plan brings a user back.
+            if self.rng.below(4) == 0 && (self.has_bob() || !names_leaver) && self.overwrite(&drift)
+            {
                 coverage.overwrites += 1;
                 return self.agree(&current);
             }
@@ -261,6 +318,10 @@ impl History {
         let mut lost = &edits & &differences(&current, &next);
         lost.retain(|key| !key.0.starts_with("pair") || next.contains_key(key));
         assert!(lost.is_empty(), "lost {lost:?}");
+        let mut inherited =
+            differences(&current, &next).into_iter().filter_map(|it| next.get_key_value(it));
+        let is_bobs = |value| self.has_leaver && format!("{value:?}").contains("bob");
+        assert_eq!(inherited.find(|it| is_bobs(*it)), None);
         self.agree(&current);
     }
 
@@ -283,7 +344,11 @@ impl History {
     /// Checks that the tenant equals the files. An edit of a field that they omit remains an edit, unlike the
     /// values that a resource got with its creation.
     fn agree(&mut self, before: &Values) {
-        assert_eq!(self.world.plan(tenant(1), &unchecked(&self.files), true).unwrap().items, []);
+        let plan = self.world.plan(tenant(1), &unchecked(&self.files), true).unwrap();
+        assert_eq!(plan.items, []);
+        let is_skip = |code: &str| ["owner_differs", "user_not_found"].contains(&code);
+        assert!(!plan.notes.iter().any(|it| is_skip(&it.code)), "{:?}", plan.notes);
+        self.has_leaver = false;
         let next = values_of(&self.world.exported());
         let entries = entries_of(&self.files).into_iter();
         let entries =
@@ -310,13 +375,15 @@ fn run_history(seed: u64, coverage: &mut Coverage, is_traced: bool) {
     let read = |it: &History| [values_of(&it.files), values_of(&it.world.exported())];
     for _ in 0..STEPS {
         let before = is_traced.then(|| read(&history));
-        let step = history.rng.below(20);
+        let step = history.rng.below(23);
         match step {
             0..7 => history.commit(),
             7..14 => history.edit_by_hand(),
             14 => history.rename_by_hand(),
             15 => history.run_other_repository(),
             16 => history.world.restart(),
+            17 | 18 => history.hand_over(),
+            19 => history.replace_user(),
             _ => history.run_pipeline(coverage),
         }
         let Some(before) = before else { continue };
@@ -331,7 +398,6 @@ fn run_history(seed: u64, coverage: &mut Coverage, is_traced: bool) {
 
 #[test]
 fn a_run_fails_or_makes_the_tenant_equal_to_the_files_and_loses_no_edit_at_scale() {
-    // In seeds 15 and 17, a commit deletes a part of the policy that was edited by hand.
     let seeds = if std::env::var_os("CVLAN_SOAK").is_some() { 300 } else { 18 };
     let mut coverage = Coverage::default();
     let failed = Vec::from_iter((0..seeds).filter(|seed| {
@@ -341,6 +407,8 @@ fn a_run_fails_or_makes_the_tenant_equal_to_the_files_and_loses_no_edit_at_scale
         let _ = catch_unwind(|| run_history(*seed, &mut Coverage::default(), true));
     }
     assert!(failed.is_empty(), "these seeds failed: {failed:?}");
-    let Coverage { successes_amid_edits, copies, overwrites } = coverage;
+    let Coverage { successes_amid_edits, copies, overwrites, new_owners, leavers, namesakes } =
+        coverage;
+    assert!(new_owners >= 3 && leavers >= 3 && namesakes >= 3, "{coverage:?}");
     assert!(successes_amid_edits >= 3 && copies >= 20 && overwrites >= 3, "{coverage:?}");
 }

@@ -2,7 +2,7 @@
 //! its plan would give the settings and the access to the second. Such a plan overwrites the rename.
 
 use crate::document::renamed::ids_in;
-use cvlan_core::settings::drift::{DriftEntry, NAME, Overwrite, Slot, split_into_parts};
+use cvlan_core::settings::drift::{DriftEntry, Identity, Overwrite, Part, Slot, split_into_parts};
 use cvlan_core::settings::{Action, ResourceKind};
 use cvlan_core::state::TenantState;
 use cvlan_proto::v1::{FieldChange, ResourceChange};
@@ -20,21 +20,22 @@ pub(super) struct ReusedNames {
 
 /// The slot that a rename has left.
 pub(super) fn former_slot(rename: &DriftEntry) -> Option<Slot> {
-    let name = rename.entry.values.first().filter(|_| rename.part == NAME)?;
-    let slot = match rename.slot.identity.split_once('/') {
-        Some((cvlan, _)) => Slot::new(rename.slot.kind, format_args!("{cvlan}/{name}")),
-        None => Slot::new(rename.slot.kind, name),
+    let name = rename.entry.values.first().filter(|_| rename.part == Part::Name)?;
+    let slot = match rename.slot.identity {
+        Identity::InCvlan(cvlan, _) => Slot { kind: rename.slot.kind, ..Slot::node(cvlan, name) },
+        _ => Slot::named(rename.slot.kind, name),
     };
     (slot != rename.slot).then_some(slot)
 }
 
 pub(super) fn occupant(tenant: &TenantState, Slot { kind, identity }: &Slot) -> Option<Uuid> {
-    match kind {
-        ResourceKind::Cvlan => Some(tenant.cvlan_names.get(identity.as_str())?.0),
-        ResourceKind::Group => Some(tenant.group_find(identity)?.id.0),
-        ResourceKind::Node => {
-            let (cvlan, name) = identity.split_once('/')?;
-            Some(tenant.node_named(tenant.cvlan_find(cvlan)?, name)?.id.0)
+    match (kind, identity) {
+        (ResourceKind::Cvlan, Identity::Name(name)) => {
+            Some(tenant.cvlan_names.get(name.as_str())?.0)
+        }
+        (ResourceKind::Group, Identity::Name(name)) => Some(tenant.group_find(name)?.id.0),
+        (ResourceKind::Node, Identity::InCvlan(cvlan, name)) => {
+            Some(tenant.node_named(tenant.cvlans.get(cvlan)?, name)?.id.0)
         }
         _ => None,
     }

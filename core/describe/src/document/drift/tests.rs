@@ -53,7 +53,7 @@ pub(super) fn with_lines(files: &v1::Settings, drift: &v1::Drift) -> v1::Setting
 }
 
 /// A repository with these sections, and without --prune.
-fn repository(settings: Value) -> v1::ApplyRequest {
+pub(super) fn repository(settings: Value) -> v1::ApplyRequest {
     v1::ApplyRequest { fail_on_drift: Some(true), ..request(settings, &[]) }
 }
 
@@ -62,23 +62,23 @@ fn rules(texts: &[&str]) -> v1::ApplyRequest {
 }
 
 /// Runs a command, and returns its event.
-fn by_hand(w: &mut World, command: Command) -> u64 {
+pub(super) fn by_hand(w: &mut World, command: Command) -> u64 {
     let meta = Meta { reason: "incident".to_owned(), ..Meta::default() };
     w.when_meta(meta, command).unwrap()[0].seq
 }
 
-fn edit_rules(w: &mut World, request: Value) -> u64 {
+pub(super) fn edit_rules(w: &mut World, request: Value) -> u64 {
     let command = update_command(w, &from_value(request).unwrap()).unwrap();
     by_hand(w, command)
 }
 
-fn set_rule(w: &mut World, text: &str) -> u64 {
+pub(super) fn set_rule(w: &mut World, text: &str) -> u64 {
     edit_rules(w, json!({"setRules": [rule(text)]}))
 }
 
 /// The events that stop the run.
 #[track_caller]
-fn drift(w: &mut World, request: &v1::ApplyRequest) -> Vec<u64> {
+pub(super) fn drift(w: &mut World, request: &v1::ApplyRequest) -> Vec<u64> {
     match w.run(request) {
         Ok(_) => Vec::new(),
         Err(error) => {
@@ -87,12 +87,12 @@ fn drift(w: &mut World, request: &v1::ApplyRequest) -> Vec<u64> {
     }
 }
 
-fn overwriting(events: &[u64], request: &v1::ApplyRequest) -> v1::ApplyRequest {
+pub(super) fn overwriting(events: &[u64], request: &v1::ApplyRequest) -> v1::ApplyRequest {
     let events = Vec::from_iter(events.iter().map(u64::to_string));
     v1::ApplyRequest { overwrite: Some(events.into()), ..request.clone() }
 }
 
-const NONE: [u64; 0] = [];
+pub(super) const NONE: [u64; 0] = [];
 const SSH: &str = "ssh allow tcp/22 from any to tag:web";
 const CLOSED: &str = "closed deny all from tag:guest to any";
 
@@ -293,7 +293,7 @@ fn a_revocation_stays_and_is_no_drift() {
     assert_eq!(drift(&mut w, &disabled), [event]);
 }
 
-fn routed(mut w: World) -> (World, v1::Settings) {
+pub(super) fn routed(mut w: World) -> (World, v1::Settings) {
     w.ok(route_via(1, "192.168.1.0/24"));
     let settings = json!({
         "groups": {"ops": {"nodes": ["net/web", "net/printer"]}},
