@@ -2,7 +2,7 @@
 //!
 //! A *term* is such a name in the spelling of a selector: `user:ann`, `node:web.office` or `node:web`.
 
-use crate::document::entries::EntryId;
+use crate::document::entries::{Entries, EntryId};
 use cvlan_core::settings::ResourceKind::{Group, Name, Node, Route};
 use serde_json::Value;
 
@@ -32,4 +32,14 @@ pub(super) fn terms((kind, key): &EntryId, field: &str, value: &Value) -> Vec<St
         _ => Vec::new(),
     };
     items(value).iter().filter_map(Value::as_str).flat_map(of_text).collect()
+}
+
+/// Each term of these entries, with its entry and field.
+pub(super) fn all_terms(entries: &Entries) -> impl Iterator<Item = (&EntryId, &String, String)> {
+    entries.iter().flat_map(|(id, entry)| {
+        let fields = entry.as_object().into_iter().flatten();
+        fields.flat_map(move |(field, it)| {
+            terms(id, field, it).into_iter().map(move |it| (id, field, it))
+        })
+    })
 }

@@ -8,7 +8,7 @@ use crate::document::export::{cvlan_name, node_name, node_name_by_id};
 use crate::document::nodes::names_owner;
 use crate::document::path::Section;
 use crate::document::planner::Planner;
-use crate::document::references::{node_terms, terms};
+use crate::document::references::{all_terms, node_terms};
 use cvlan_core::id::{CvlanId, GroupId, NodeId};
 use cvlan_core::rejection::Rejection;
 use cvlan_core::settings::ResourceKind;
@@ -16,7 +16,7 @@ use cvlan_core::settings::drift::{DriftEntry, Identity, Part, Slot};
 use cvlan_core::state::ledger::{Entry, EntryKind};
 use cvlan_core::state::{Node, TenantState};
 use cvlan_proto::v1::{self, ResourceChange};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use uuid::Uuid;
 
@@ -108,12 +108,19 @@ pub(super) fn check_skipped_machines(
     }
 
     let held = held_names(planner);
-    let entries = entries_of(settings);
-    let fields = entries
-        .iter()
-        .flat_map(|(id, it)| it.as_object().into_iter().flatten().map(move |it| (id, it)));
-    let named =
-        BTreeSet::from_iter(fields.flat_map(|(id, (field, value))| terms(id, field, value)));
+    let named = BTreeSet::from_iter(all_terms(&entries_of(settings)).map(|(.., term)| term));
+    let mut skipped = BTreeMap::<String, Vec<Skipped<'_>>>::new();
+    for (name, entry) in settings.nodes.iter().filter(|it| planner.absent_machines.contains(it.0)) {
+        let is_named = node_terms(name).iter().any(|it| named.contains(it));
+        let (cvlan, label) = name.split_once('/').unwrap_or_default();
+        for label in entry.was.iter().filter_map(|it| it.rsplit('/').next()).chain([label]) {
+            skipped.entry(format!("{cvlan}/{label}")).or_default().push(Skipped {
+                name,
+                entry,
+                is_named,
+            });
+        }
+    }
     for node in dropped {
         let by_hold = || {
             let (name, entry) = held
@@ -121,7 +128,8 @@ pub(super) fn check_skipped_machines(
                 .find(|(_, it)| it.key.subject == node.cvlan.text() && it.seq <= node.revision)?;
             Some(((*name).clone(), Some((*entry).clone())))
         };
-        if let Some((name, rename)) = skipped_name(planner, settings, &named, node).or_else(by_hold)
+        if let Some((name, rename)) =
+            skipped_name(planner, settings, &skipped, node).or_else(by_hold)
         {
             return Err(refusal(planner, &name, node, rename.as_deref()));
         }
@@ -155,12 +163,20 @@ pub(super) fn ids_in(values: &[String]) -> BTreeSet<Uuid> {
     values.iter().flat_map(|it| it.split(['+', ':'])).filter_map(|it| it.parse().ok()).collect()
 }
 
-/// The skipped entry that has a present or former name of the node, and the rename if it is known. `named` has the terms
-/// that the document refers to.
+/// An entry of `nodes` that the plan skips.
+struct Skipped<'d> {
+    name: &'d String,
+    entry: &'d v1::NodeSettings,
+    /// Another entry refers to it.
+    is_named: bool,
+}
+
+/// The skipped entry that has a present or former name of the node, and the rename if it is known. `skipped` has each entry
+/// under its name and its `was`.
 fn skipped_name(
     planner: &Planner,
     settings: &v1::Settings,
-    named: &BTreeSet<String>,
+    skipped: &BTreeMap<String, Vec<Skipped<'_>>>,
     node: &Node,
 ) -> Option<(String, Option<Arc<Entry>>)> {
     let original = &planner.original;
@@ -177,17 +193,14 @@ fn skipped_name(
     let created =
         settings.cvlans.keys().filter(|name| !original.cvlan_names.contains_key(name.as_str()));
     let cvlans = created.map(String::as_str).chain([cvlan_name(planner.tenant(), node.cvlan)]);
-    let cvlans = Vec::from_iter(cvlans);
-    planner.absent_machines.iter().find_map(|name| {
-        let (_, label) = name.split_once('/').filter(|(it, _)| cvlans.contains(it))?;
-        let entry = settings.nodes.get(name)?;
-        let was = entry.was.as_deref().and_then(|it| it.rsplit('/').next());
-        let index = labels.iter().position(|(it, _)| it == label || Some(&**it) == was)?;
-        let is_same_owner = entry.owner.as_ref().is_none_or(|it| names_owner(planner, node, it));
-        // Another user's machine may have the same host name.
-        let is_meant = index < known && node_terms(name).iter().any(|it| named.contains(it));
-        (is_same_owner || is_meant)
-            .then(|| (name.clone(), labels.get(index).and_then(|it| it.1.clone())))
+    let mut names = cvlans.flat_map(|cvlan| labels.iter().enumerate().map(move |it| (cvlan, it)));
+    names.find_map(|(cvlan, (index, (label, rename)))| {
+        let found = skipped.get(&format!("{cvlan}/{label}"))?.iter().find(|it| {
+            // Another user's machine may have the same host name.
+            it.is_named && index < known
+                || it.entry.owner.as_ref().is_none_or(|it| names_owner(planner, node, it))
+        })?;
+        Some((found.name.clone(), rename.clone()))
     })
 }
 

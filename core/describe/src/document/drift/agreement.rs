@@ -8,7 +8,7 @@ use crate::document::entries::{Entries, EntryId, entries_of, route_key};
 use crate::document::export::node_name_by_id;
 use crate::document::path::Section;
 use crate::document::planner::Planner;
-use crate::document::references::terms;
+use crate::document::references::all_terms;
 use crate::document::renamed::{current_name, ids_in, key_by_id};
 use cvlan_core::dns::DnsName;
 use cvlan_core::id::{CvlanId, GroupId, NodeId, UserId};
@@ -84,8 +84,8 @@ pub(super) struct Scope<'p> {
     pub listed: Entries,
     /// The kinds of which the document lists every resource that it wants.
     pub complete: BTreeSet<ResourceKind>,
-    /// The terms that the plan skips.
-    pub absent: BTreeSet<String>,
+    /// The fields that name a machine or user which the plan skips.
+    incomplete: BTreeSet<(EntryId, String)>,
 }
 
 impl<'p> Scope<'p> {
@@ -108,11 +108,14 @@ impl<'p> Scope<'p> {
             ]
         });
         let lists = lists.filter_map(|(kind, is_listed)| is_listed.then_some(kind));
+        let (listed, absent) = (Entries::from_iter(listed), planner.absent_terms());
+        let incomplete = all_terms(&listed).filter(|(.., term)| absent.contains(term));
+        let incomplete = incomplete.map(|(id, field, _)| (id.clone(), field.clone())).collect();
         Self {
             planner,
-            listed: listed.collect(),
+            listed,
             complete: pruned.map(Section::kind).chain(lists).collect(),
-            absent: planner.absent_terms(),
+            incomplete,
         }
     }
 
@@ -144,7 +147,7 @@ impl<'p> Scope<'p> {
         };
         let id = (kind, key);
         let Some(entry) = self.listed.get(&id) else { return self.manages_unlisted(edit, &id) };
-        if self.skips(&id, entry, edit) {
+        if self.skips(&id, edit) {
             return false;
         }
         let is_stated = |field| entry.get(field).is_some_and(|it: &Value| !it.is_null());
@@ -160,7 +163,7 @@ impl<'p> Scope<'p> {
 
     /// Returns true if the plan skips the entry, or a reference that may mean a node or user which the edit has removed. A later
     /// plan would undo the edit, once that name exists.
-    fn skips(&self, id: &EntryId, entry: &Value, edit: &DriftEntry) -> bool {
+    fn skips(&self, id: &EntryId, edit: &DriftEntry) -> bool {
         let planner = self.planner;
         if planner.skipped.contains(id)
             || id.0 == ResourceKind::Node && planner.absent_machines.contains(&id.1)
@@ -178,17 +181,16 @@ impl<'p> Scope<'p> {
             !exists(lookup, id)
                 || node.is_some_and(|it| planner.mismatch(it).is_some() || is_renamed(it))
         };
-        let field = edit.part.field();
-        edit.replaced().is_none_or(|it| ids_in(it).into_iter().any(is_unmatched))
-            && entry
-                .get(field)
-                .is_some_and(|it| terms(id, field, it).iter().any(|it| self.absent.contains(it)))
+        self.incomplete.contains(&(id.clone(), edit.part.field().to_owned()))
+            && edit.replaced().is_none_or(|it| ids_in(it).into_iter().any(is_unmatched))
     }
 
     /// Only a checked plan shows that the document does not name the deleted user: see `outdated.rs`.
     fn manages_deletion(&self, name: &str, part: &Part) -> bool {
         let planner = self.planner;
-        let lists = |kind| self.listed.keys().any(|it| it.0 == kind);
+        let lists = |kind| {
+            self.listed.range((kind, String::new())..).next().is_some_and(|(it, _)| it.0 == kind)
+        };
         let has_policy = self.complete.contains(&ResourceKind::Rule);
         planner.fails_on_drift()
             && match part {

@@ -48,7 +48,8 @@ pub(super) fn patch(
     let wanted = exported(&planner.scratch.state)?;
     let merged = exported(&scratch.state)?;
     let settings = request.settings.clone().unwrap_or_default();
-    let Scope { listed, complete, absent, .. } = Scope::new(planner, request, &settings);
+    let Scope { listed, complete, .. } = Scope::new(planner, request, &settings);
+    let absent = planner.absent_terms();
 
     // A file may spell a test differently.
     let is_listed = |id: &(ResourceKind, String)| {
