@@ -65,8 +65,15 @@ impl Safeguards {
 /// Returns true if the tenant would still differ from what was asked.
 pub fn keeps_anything(plan: &v1::ChangePlan) -> bool {
     plan.notes.iter().any(|note| {
-        [REVOCATION_KEPT, RESTRICTION_KEPT, "name_unaccepted", "owner_differs", "rule_disabled"]
-            .contains(&note.code.as_str())
+        [
+            REVOCATION_KEPT,
+            RESTRICTION_KEPT,
+            "name_unaccepted",
+            "owner_differs",
+            "route_withdrawn",
+            "rule_disabled",
+        ]
+        .contains(&note.code.as_str())
     })
 }
 

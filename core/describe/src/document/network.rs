@@ -15,7 +15,7 @@ use cvlan_core::net::address::{
 use cvlan_core::rejection::Rejection;
 use cvlan_core::route::RouteCommand;
 use cvlan_core::settings::ResourceKind;
-use cvlan_core::settings::drift::Slot;
+use cvlan_core::settings::drift::{Part, Slot};
 use cvlan_core::state::ledger::Setting;
 use cvlan_core::state::{Cvlan, Node, TenantState};
 use cvlan_proto::v1;
@@ -234,38 +234,39 @@ pub(super) fn plan_routes(planner: &mut Planner, settings: &v1::Settings) -> Res
         }
         let router = planner.resolve_node(path.field("via"), via)?;
         let (code, cause) = match router {
-            // A static route would stay when the machine withdraws its offer again.
-            Some(router)
-                if planner.fails_on_drift()
-                    && route.approved()
-                    && router.has_client()
-                    && planner
-                        .tenant()
-                        .routes_via(router.id)
-                        .all(|(it, _)| it.subnet() != subnet) =>
-            {
-                (
-                    "route_not_found",
-                    format!(
-                        "{via} does not advertise it; to create a static route, remove `approved`"
-                    ),
-                )
-            }
+            Some(router) if route.approved() && is_withdrawn(planner, &router, subnet) => (
+                "route_withdrawn",
+                format!(
+                    "{via} has stopped advertising it; to create a static route, remove `approved`"
+                ),
+            ),
             Some(router) => {
                 plan_route(planner, path, subnet, &router, route)?;
                 continue;
             }
             None => (
                 "node_not_found",
-                format!(
-                    "its router {via} does not exist; apply again once the router has enrolled"
-                ),
+                planner.mismatch_of(via).unwrap_or_else(|| {
+                    format!(
+                        "its router {via} does not exist; apply again once the router has enrolled"
+                    )
+                }),
             ),
         };
         planner.note(path, code, format!("the route is skipped, because {cause}"));
         planner.skipped.insert((ResourceKind::Route, route_key(&subnet.to_string(), via)));
     }
     Ok(())
+}
+
+/// A checked plan does not turn a withdrawn route into a static one.
+fn is_withdrawn(planner: &Planner, router: &Node, subnet: IpNet) -> bool {
+    planner.fails_on_drift()
+        && Slot::route(router.id, subnet)
+            .edits(&planner.original.ledger)
+            .iter()
+            .any(|it| it.part == Part::Withdrawn)
+        && planner.tenant().routes_via(router.id).all(|(it, _)| it.subnet() != subnet)
 }
 
 /// A route is identified by its router and its subnet, so a new `prefix` publishes the same route differently.

@@ -11,6 +11,7 @@ pub(super) const PREFIX: &str = "drift:";
 const DELETED_USER: &str = "deleted:";
 const NEW_DEVICES: &str = "new-devices";
 const FORGOTTEN: &str = "forgotten";
+const PREDECESSOR: &str = "predecessor";
 
 /// A resource as a file identifies it: by its name, and not by its id, so that it stays the same if it is created again.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -47,6 +48,10 @@ pub enum Part {
     Field(String),
     /// A field, and one member of its set.
     Member(String, String),
+    /// No setting, but the id of a deleted node that had this name. Edits of groups and routes may still have that id.
+    Predecessor(NodeId),
+    /// No setting, but the fact that the route's machine has stopped advertising it.
+    Withdrawn,
 }
 
 impl Slot {
@@ -119,6 +124,7 @@ impl Slot {
         let (kind, field) = (self.kind.as_str(), part.field());
         match part {
             Part::Member(_, member) => format!("{PREFIX}{kind}/{identity}#{field}/{member}"),
+            Part::Predecessor(id) => format!("{PREFIX}{kind}/{identity}#{field}/{id}"),
             _ => format!("{PREFIX}{kind}/{identity}#{field}"),
         }
     }
@@ -126,14 +132,18 @@ impl Slot {
     pub(super) fn parse_subject(subject: &str) -> Option<(Self, Part)> {
         let (kind, rest) = subject.strip_prefix(PREFIX)?.split_once('/')?;
         let (identity, part) = rest.split_once('#')?;
-        let part = part.split_once('/').map_or_else(|| Part::of(part), |(a, b)| Part::member(a, b));
+        let part = match part.split_once('/') {
+            Some((PREDECESSOR, id)) => Part::Predecessor(NodeId::of(id)),
+            Some((field, member)) => Part::member(field, member),
+            None => Part::of(part),
+        };
         Some((Self::parse(ResourceKind::parse(kind)?, identity), part))
     }
 }
 
 impl Part {
     pub fn of(field: &str) -> Self {
-        let named = [Self::Existence, Self::Name, Self::Owner];
+        let named = [Self::Existence, Self::Name, Self::Owner, Self::Withdrawn];
         named.into_iter().find(|it| it.field() == field).unwrap_or(Self::Field(field.to_owned()))
     }
 
@@ -147,6 +157,8 @@ impl Part {
             Self::Existence => "",
             Self::Name => "name",
             Self::Owner => "owner",
+            Self::Predecessor(_) => PREDECESSOR,
+            Self::Withdrawn => "withdrawn",
             Self::Field(field) | Self::Member(field, _) => field,
         }
     }

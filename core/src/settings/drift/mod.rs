@@ -176,6 +176,26 @@ fn is_lost_by_deletion(ledger: &Ledger, edit: &DriftEntry, deletion: &ResourceCh
     }
 }
 
+/// The edits that took a setting from an earlier node with this node's name, except for that node's deletion itself.
+fn inherited_removals(
+    lookup: Lookup<'_>,
+    id: NodeId,
+    setting_of: impl Fn(NodeId) -> (Slot, Part),
+) -> Vec<DriftEntry> {
+    let ledger = &lookup.tenant.ledger;
+    let Some(node) = lookup.tenant.nodes.get(&id) else { return Vec::new() };
+    let mut removals = Vec::new();
+    for deletion in Slot::node(node.cvlan, &node.name).edits(ledger) {
+        let Part::Predecessor(former) = deletion.part else { continue };
+        let (slot, part) = setting_of(former);
+        let stack = slot.stack(ledger, &part);
+        removals.extend(stack.iter().filter_map(DriftEntry::of).filter(|it| {
+            former != id && it.event != deletion.event && !it.entry.values.is_empty()
+        }));
+    }
+    removals
+}
+
 /// The parts of an item that overwrite edits.
 pub fn overwrites(lookup: Lookup<'_>, item: &ResourceChange) -> Vec<Overwrite> {
     let ledger = &lookup.tenant.ledger;
@@ -197,6 +217,12 @@ pub fn overwrites(lookup: Lookup<'_>, item: &ResourceChange) -> Vec<Overwrite> {
     if is_creation || item.action == Action::Delete.as_str() {
         let mut edits = slot.edits(ledger);
         edits.retain(|it| is_creation || is_lost_by_deletion(ledger, it, item));
+        edits.retain(|it| !matches!(it.part, Part::Predecessor(_) | Part::Withdrawn));
+        if let (true, Identity::Route(router, subnet)) = (is_creation, &slot.identity) {
+            edits.extend(inherited_removals(lookup, *router, |id| {
+                (Slot::route(id, subnet), Part::Existence)
+            }));
+        }
         let node = lookup.tenant.nodes.get(&NodeId::of(&item.id));
         edits.extend(node.and_then(|it| new_devices::deferred_creation(ledger, it)));
         return Vec::from_iter(overwrite(None, edits));
@@ -206,6 +232,11 @@ pub fn overwrites(lookup: Lookup<'_>, item: &ResourceChange) -> Vec<Overwrite> {
         let mut edits = slot.edits_of(ledger, &part);
         // A creation has set no value where there is none.
         edits.retain(|it| it.part != Part::Existence || !change.before.is_empty());
+        if let ("nodes", [added]) = (part.field(), &*change.after) {
+            edits.extend(inherited_removals(lookup, NodeId::of(added), |id| {
+                (slot.clone(), Part::member("nodes", id))
+            }));
+        }
         overwrite(Some(change), edits)
     });
     overwritten.collect()

@@ -87,12 +87,20 @@ impl Departure {
                 let node = tenant.nodes.get(&NodeId::of(&e.node_id))?;
                 let groups = groups.filter(|it| it.nodes.contains(&node.id)).cloned().collect();
                 let ledger = &tenant.ledger;
-                let is_new = !ledger.has_pipeline() && deferred_creation(ledger, node).is_some();
+                // A document with nodes has ended the deferral, unless the ledger lacked the capacity.
+                let is_unlisted = !ledger.has_pipeline() || tenant.nodes.len() <= capacity(ledger);
+                let is_new = is_unlisted && deferred_creation(ledger, node).is_some();
                 Some(Self { groups, is_new })
             }
             Body::User(v1::UserEvent { kind: Some(user_event::Kind::Deleted(e)) }) => {
                 let id = UserId::of(&e.user_id);
-                let groups = groups.filter(|it| it.source.is_none() && it.users.contains(&id));
+                // The files may still have a membership that a command has ended.
+                let is_edited = |group: &Group| {
+                    let slot = Slot::named(ResourceKind::Group, &group.name);
+                    !slot.stack(&tenant.ledger, &Part::member("users", id)).is_empty()
+                };
+                let groups = groups
+                    .filter(|it| it.source.is_none() && (it.users.contains(&id) || is_edited(it)));
                 Some(Self { groups: groups.cloned().collect(), is_new: false })
             }
             _ => None,
@@ -293,8 +301,9 @@ impl<'a> Recorder<'a> {
     /// edit for its entry in `users`, for the owners of nodes, for the policy, for groups at large, and for each of its own.
     fn depart(&mut self, old: &Version, Departure { groups, is_new }: &Departure) {
         let is_user = old.slot.kind == ResourceKind::User;
-        let member = Fields::default().with(if is_user { "users" } else { "nodes" }, &old.id);
-        for group in groups {
+        // No revert restores a user.
+        let member = Fields::default().with("nodes", &old.id);
+        for group in groups.iter().filter(|_| !is_user) {
             self.update(
                 &Slot::named(ResourceKind::Group, &group.name),
                 &member,
@@ -305,6 +314,9 @@ impl<'a> Recorder<'a> {
             return self.clear(&old.slot);
         }
         self.delete(old);
+        if !is_user && self.ledger.has_pipeline() {
+            self.push(&old.slot, &Part::Predecessor(NodeId::of(&old.id)), vec![old.id.clone()]);
+        }
         if is_user {
             let slot = Slot::deleted_user(old.fields.text(Part::Name.field()));
             let groups = groups.iter().map(|it| Part::member("groups", it.id));
@@ -355,7 +367,7 @@ impl<'a> Recorder<'a> {
 
     fn create(&mut self, new: &Version) {
         if !self.is_edit() || !is_creatable(new) {
-            return self.clear(&new.slot);
+            return self.clear_settings(&new.slot);
         }
         // The edits of an earlier deletion have the values that the files know.
         if self.record_existence(&new.slot, None) {
@@ -365,7 +377,11 @@ impl<'a> Recorder<'a> {
 
     fn delete(&mut self, old: &Version) {
         if !self.is_edit() || !is_creatable(old) || old.slot.was_empty(self.ledger) {
-            return self.clear(&old.slot);
+            self.clear_settings(&old.slot);
+            if self.level >= LEVEL_13 && is_report(self.event) && old.fields.flag("approved") {
+                self.push(&old.slot, &Part::Withdrawn, vec![old.id.clone()]);
+            }
+            return;
         }
         self.record_existence(&old.slot, Some(&old.id));
         self.update(&old.slot, &old.fields, &Fields::default());
@@ -469,6 +485,21 @@ impl<'a> Recorder<'a> {
             }
         }
         self.ledger.insert(entry);
+    }
+
+    /// A machine that is deleted and enrols again keeps the removals of its tags, unless the files replace it.
+    fn clear_settings(&mut self, slot: &Slot) {
+        if self.level < LEVEL_13 || slot.kind != ResourceKind::Node || !self.ledger.has_pipeline() {
+            return self.clear(slot);
+        }
+        let keeps_tags = slot.stack(self.ledger, &Part::Existence).is_empty()
+            && self.ledger.drift.as_ref().is_some_and(|it| !it.is_files);
+        let ended = slot.edits(self.ledger).into_iter().filter(|it| match it.part {
+            Part::Predecessor(_) => false,
+            Part::Member(..) => !keeps_tags || it.entry.values.is_empty(),
+            _ => true,
+        });
+        self.remove(ended.map(|it| it.entry).collect());
     }
 
     fn clear(&mut self, slot: &Slot) {

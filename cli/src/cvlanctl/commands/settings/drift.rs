@@ -6,6 +6,7 @@ use crate::failure::Failure;
 use crate::output::diff::diff_lines;
 use crate::output::print::{Format, document, lines, sanitize};
 use cvlan_core::name::plural;
+use cvlan_core::settings::Action;
 use cvlan_proto::v1;
 use serde_json::json;
 
@@ -22,18 +23,30 @@ pub fn report(global: &Global, request: &v1::ApplyRequest, mut failure: Failure)
     {
         return error;
     }
-    let events = drift.edits.iter().map(|it| it.event.to_string());
+    let (owners, others): (Vec<_>, Vec<_>) = drift.edits.iter().partition(|it| changes_owner(it));
     let named = request.overwrite.clone().into_iter().flat_map(Vec::<String>::from);
-    let events = Vec::from_iter(named.chain(events)).join(" ");
-    failure.hint(format!(
-        "change the files as shown, or plan with `--overwrite {events}` to discard the edits"
-    ))
+    let events =
+        Vec::from_iter(named.chain(others.iter().map(|it| it.event.to_string()))).join(" ");
+    let mut hint = "change the files as shown".to_owned();
+    if !others.is_empty() {
+        hint += &format!(", or plan with `--overwrite {events}` to discard the edits");
+    }
+    if !owners.is_empty() {
+        hint += "; no file changes an owner, but `cvlanctl node update NODE --owner USER` does";
+    }
+    failure.hint(hint)
+}
+
+fn changes_owner(edit: &v1::DriftEdit) -> bool {
+    let updates = edit.changes.iter().filter(|it| it.action == Action::Update.as_str());
+    updates.flat_map(|it| &it.fields).any(|it| it.field == "owner" && !it.before.is_empty())
 }
 
 fn report_lines(drift: &v1::Drift) -> Result<Vec<String>, Failure> {
     let mut lines = Vec::new();
     for edit in &drift.edits {
-        lines.push(sanitize(&format!("{}; the files would undo it like this:", origin(edit))));
+        let effect = if changes_owner(edit) { "differ from" } else { "would undo" };
+        lines.push(sanitize(&format!("{}; the files {effect} it like this:", origin(edit))));
         lines.extend(edit.changes.iter().flat_map(diff_lines));
         lines.extend(
             (edit.omitted > 0)

@@ -19,7 +19,7 @@ use cvlan_core::state::ledger::{EntryKey, Setting};
 use cvlan_core::state::{CvlanState, Node};
 use cvlan_proto::v1::{self, ResourceChange};
 use serde_json::Value;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// Maximum number of edits that one apply ends without a change. The next one continues.
@@ -86,6 +86,8 @@ pub(super) struct Scope<'p> {
     pub complete: BTreeSet<ResourceKind>,
     /// The fields that name a machine or user which the plan skips.
     incomplete: BTreeSet<(EntryId, String)>,
+    /// The slot of each deleted node whose id is in an edit of a group or a route.
+    predecessors: BTreeMap<NodeId, Slot>,
 }
 
 impl<'p> Scope<'p> {
@@ -111,19 +113,33 @@ impl<'p> Scope<'p> {
         let (listed, absent) = (Entries::from_iter(listed), planner.absent_terms());
         let incomplete = all_terms(&listed).filter(|(.., term)| absent.contains(term));
         let incomplete = incomplete.map(|(id, field, _)| (id.clone(), field.clone())).collect();
+        let (mut predecessors, mut edited) = (BTreeMap::new(), BTreeSet::new());
+        for edit in DriftEntry::all(&planner.original.ledger) {
+            match (&edit.slot.identity, &edit.part) {
+                (_, Part::Predecessor(id)) => predecessors.extend([(*id, edit.slot.clone())]),
+                (Identity::Route(id, _), _) => edited.extend([*id]),
+                (_, Part::Member(_, id)) => edited.extend([NodeId::of(id)]),
+                _ => {}
+            }
+        }
+        predecessors.retain(|id, _| edited.contains(id));
         Self {
             planner,
             listed,
             complete: pruned.map(Section::kind).chain(lists).collect(),
             incomplete,
+            predecessors,
         }
     }
 
     fn manages(&self, edit: &DriftEntry) -> bool {
         let kind = edit.slot.kind;
         let (planner, field) = (self.planner, edit.part.field());
+        if let Part::Predecessor(id) = &edit.part {
+            return !self.predecessors.contains_key(id);
+        }
         match &edit.slot.identity {
-            Identity::DeletedUser(name) => return self.manages_deletion(name, &edit.part),
+            Identity::DeletedUser(name) => return self.manages_deletion(name, edit),
             Identity::Forgotten => {
                 return planner.overwritable.iter().any(|it| it.contains(&edit.event));
             }
@@ -152,7 +168,7 @@ impl<'p> Scope<'p> {
         }
         let is_stated = |field| entry.get(field).is_some_and(|it: &Value| !it.is_null());
         match &edit.part {
-            Part::Existence | Part::Name | Part::Owner => true,
+            Part::Existence | Part::Name | Part::Owner | Part::Withdrawn => true,
             _ if field == "disabled" => !self
                 .planner
                 .kept_disabled
@@ -186,7 +202,7 @@ impl<'p> Scope<'p> {
     }
 
     /// Only a checked plan shows that the document does not name the deleted user: see `outdated.rs`.
-    fn manages_deletion(&self, name: &str, part: &Part) -> bool {
+    fn manages_deletion(&self, name: &str, DriftEntry { part, event, .. }: &DriftEntry) -> bool {
         let planner = self.planner;
         let lists = |kind| {
             self.listed.range((kind, String::new())..).next().is_some_and(|(it, _)| it.0 == kind)
@@ -194,8 +210,13 @@ impl<'p> Scope<'p> {
         let has_policy = self.complete.contains(&ResourceKind::Rule);
         planner.fails_on_drift()
             && match part {
+                // Several repositories may list nodes, and the ledger does not know which of them had this owner.
                 Part::Owner => {
-                    lists(ResourceKind::Node) || self.complete.contains(&ResourceKind::Node)
+                    let is_named = planner.overwritable.iter().any(|it| it.contains(event));
+                    (lists(ResourceKind::Node) || self.complete.contains(&ResourceKind::Node))
+                        && (is_named
+                            || lists(ResourceKind::User)
+                            || has_policy && lists(ResourceKind::Cvlan))
                 }
                 _ if !planner.shows_users => false,
                 // A request does not show an empty section. It is taken for granted in the export of a tenant without users.
@@ -289,7 +310,8 @@ impl<'p> Scope<'p> {
                 format!("{}/{}", cvlan(id)?.name, DnsName::from_stored(name).short(cvlan(id)?))
             }
             Identity::Route(router, subnet) => {
-                route_key(subnet, &node_name_by_id(tenant, *router)?)
+                let former = || self.key_of(self.predecessors.get(router)?);
+                route_key(subnet, &node_name_by_id(tenant, *router).or_else(former)?)
             }
             Identity::NewDevices | Identity::Forgotten => return None,
         })

@@ -40,7 +40,14 @@ pub(super) fn patch(
         lookup.map(|Lookup { tenant, .. }| {
             // An export omits empty lists, which a document needs in order to keep a reset.
             let servers = Some(server_settings(tenant));
-            entries_of(&v1::Settings { servers, ..export(state, tenant, planner.shows_users) })
+            let mut settings =
+                v1::Settings { servers, ..export(state, tenant, planner.shows_users) };
+            // The number of a planned revocation may go to another one.
+            let nodes = settings.nodes.values_mut().map(|it| &mut it.seen);
+            for seen in nodes.chain(settings.users.values_mut().map(|it| &mut it.seen)) {
+                seen.take_if(|it| *it >= context.next_seq.0);
+            }
+            entries_of(&settings)
         })
     };
     let mut scratch = Scratch::new(state, context, &Meta::default());

@@ -10,7 +10,7 @@ use crate::document::export::{export, owner_name};
 use crate::document::nodes::names_owner;
 use crate::document::path::{Path, Section, invalid};
 use crate::document::planner::Planner;
-use crate::document::references::{items, node_terms, terms};
+use crate::document::references::{all_terms, items, node_terms, terms};
 use cvlan_core::id::Seq;
 use cvlan_core::rejection::Rejection;
 use cvlan_core::settings::drift::{Part, Slot};
@@ -75,6 +75,14 @@ struct Corrector<'p> {
 impl Corrector<'_> {
     fn correct_owners(&mut self, settings: &v1::Settings) -> Result<(), Rejection> {
         let planner = self.planner;
+        let unexported = LazyCell::new(|| {
+            let exported = exported_entries(planner);
+            let (exported, listed) =
+                (BTreeSet::from_iter(all_terms(&exported)), entries_of(settings));
+            BTreeSet::from_iter(
+                all_terms(&listed).filter(|it| !exported.contains(it)).map(|it| it.2),
+            )
+        });
         for (name, wanted) in &settings.nodes {
             let node = planner.any_node_named(name).filter(|it| !it.is_ephemeral());
             let Some(node) = node.and_then(|it| planner.original.nodes.get(&it.id)) else {
@@ -87,9 +95,23 @@ impl Corrector<'_> {
             let cause = self.last_edit(&Slot::node(node.cvlan, &node.name), &Part::Owner);
             let deletion = self.last_edit(&Slot::deleted_user(wanted.owner()), &Part::Owner);
             let cause = cause.into_iter().chain(deletion).max_by_key(|it| it.0);
-            let cause = cause.unwrap_or_else(|| last_change(node.revision, node.updated_ms));
             let path = Section::Nodes.entry(name).field("owner");
-            self.correct_field(path, Some(json!(owner)), &cause, "cvlanctl node update --owner")?;
+            // Without a handover, the entry may mean another node, and lines would give its access to this one.
+            let mut tags = wanted.tags.clone().into_iter().flat_map(Vec::<String>::from);
+            if cause.is_none()
+                && (tags.any(|it| !node.tags.contains(&it))
+                    || node_terms(name).iter().any(|it| unexported.contains(it)))
+            {
+                let detail = format!(
+                    "a node of user {owner} has this name (last event: {}), and would get the entry's tags, groups or rules. \
+                     If you mean that node, write `owner: {owner}`. Otherwise rename the node or the entry",
+                    node.revision
+                );
+                return Err(path.locate(Rejection::conflict("change_conflict", detail)));
+            }
+            let cause = cause.unwrap_or_else(|| last_change(node.revision, node.updated_ms));
+            let command = format!("cvlanctl node update {} --owner '{}'", node.id, wanted.owner());
+            self.correct_field(path, Some(json!(owner)), &cause, &command)?;
             // As in an export. A document must not create a user's device again.
             for field in ["key", "endpoints", "throughGateway", "exit"] {
                 let entry = self.entries.get_mut(&(ResourceKind::Node, name.clone()));
@@ -140,22 +162,30 @@ impl Corrector<'_> {
     /// what the tenant gives to that user already.
     fn remove_deleted_users(&mut self) {
         let planner = self.planner;
-        let exported = LazyCell::new(|| {
-            entries_of(&export(&planner.scratch.state, planner.tenant(), planner.shows_users))
-        });
+        let exported = LazyCell::new(|| exported_entries(planner));
         let mut nodes = BTreeMap::new();
         for (id, entry) in self.entries.clone() {
             let owner = entry.get("owner").and_then(Value::as_str);
             let user = if id.0 == ResourceKind::User { Some(&*id.1) } else { owner };
             let Some(cause) = user.and_then(|it| self.deletion(it, &id)) else { continue };
             let current = exported.get(&id);
-            let mut fields = entry.as_object().into_iter().flatten().filter(|it| it.0 != "was");
-            if !current.is_some_and(|it| fields.all(|(field, value)| it.get(field) == Some(value)))
-            {
-                self.set(&id, current.cloned(), &cause);
+            if owner.is_some() && current.is_some_and(|it| it.get("owner").is_none()) {
+                self.set_field(&id, "owner", None, &cause);
+                continue;
             }
             nodes
                 .extend(owner.iter().flat_map(|_| node_terms(&id.1)).map(|it| (it, cause.clone())));
+            let Some(current) = current else {
+                self.set(&id, None, &cause);
+                continue;
+            };
+            // The entry keeps its other fields, such as a commit's `status: disabled`.
+            for field in ["role", "subject", "tags"] {
+                let mut own = entry.get(field).into_iter().flat_map(items);
+                if own.any(|it| !current.get(field).is_some_and(|all| items(all).contains(it))) {
+                    self.set_field(&id, field, current.get(field).cloned(), &cause);
+                }
+            }
         }
 
         for (id, entry) in self.entries.clone() {
@@ -257,6 +287,10 @@ impl Corrector<'_> {
         self.corrections.push(Correction { event: *event, entry: entry.clone(), change });
         self.entries.extend(corrected.map(|it| (id.clone(), it)));
     }
+}
+
+fn exported_entries(planner: &Planner) -> Entries {
+    entries_of(&export(&planner.scratch.state, planner.tenant(), planner.shows_users))
 }
 
 /// Stands for an edit that the ledger lacks, such as a new owner from below feature level 13.

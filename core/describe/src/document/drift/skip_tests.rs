@@ -3,17 +3,17 @@
 use super::tests::{NONE, Pipeline as _, by_hand, checked, drift, edit_rules, overwriting};
 use super::tests::{repository, routed, set_rule, with_lines};
 use crate::document::app_tests::revert_to;
-use crate::document::tests::{Documents as _, add_office, office, request};
+use crate::document::tests::{Documents as _, add_office, key, office, request};
 use cvlan_core::group::GroupCommand;
 use cvlan_core::machine::StateMachine as _;
 use cvlan_core::node::{IssueConfig, NodeCommand};
 use cvlan_core::route::RouteCommand;
 use cvlan_core::rules::LEVEL_12;
 use cvlan_core::settings::Intent;
-use cvlan_core::testing::fleet::{ROUTE, delete, group_of, update};
+use cvlan_core::testing::fleet::{ROUTE, delete, group_of, route_via, update};
 use cvlan_core::testing::policy::rule;
 use cvlan_core::testing::{
-    World, given_at, machine, node, node_create, provider, tenant, user, user_create,
+    World, given_at, machine, node, node_create, own, provider, tenant, user, user_create,
 };
 use cvlan_core::user::UserCommand;
 use cvlan_core::{Actor, Command, Rules};
@@ -185,7 +185,7 @@ fn places() -> [[Value; 2]; 5] {
         [policy(&["r deny tcp/22 from user:ann to any"]), policy(&[])],
         [
             json!({"nodes": {"net/pc": {"owner": "ann", "tags": ["admin"]}}}),
-            json!({"nodes": {"net/tv": {}}}),
+            json!({"nodes": {"net/tv": {}}, "users": {"bob": {}}}),
         ],
     ]
 }
@@ -202,10 +202,13 @@ fn a_deleted_user_fails_each_repository_until_it_drops_the_name() {
         assert_eq!(drift(&mut w, &named), [event], "{index}");
 
         // Other repositories do not end it.
-        let section = |it: &Value| it.as_object().unwrap().keys().next().cloned();
-        let others =
-            places().into_iter().filter(|[it, _]| section(it) != section(&places()[index][0]));
-        for other in others.map(|[_, it]| it).chain([json!({"groups": {"other": {"users": []}}})]) {
+        let is_other = |it: &Value| {
+            it.as_object().unwrap().keys().all(|key| places()[index][0].get(key).is_none())
+        };
+        let others = places().into_iter().map(|[_, it]| it).filter(is_other);
+        for other in others
+            .chain([json!({"groups": {"other": {"users": []}}}), json!({"nodes": {"net/tv": {}}})])
+        {
             w.run(&repository(other)).unwrap();
         }
         w.ok(user_create(Some(1), 3, "ann", "basic"));
@@ -385,8 +388,18 @@ fn a_route_that_a_machine_advertises_is_neither_created_nor_unapproved() {
     assert!(files.routes[0].approved());
 
     offer(&mut w, None);
-    assert_eq!(w.run(&checked(&files)).unwrap(), ["route_not_found"]);
+    assert_eq!(w.run(&checked(&files)).unwrap(), ["route_withdrawn"]);
+    assert_eq!(w.run(&checked(&files)).unwrap(), ["route_withdrawn"]);
     assert!(w.first_tenant().routes.is_empty());
+    offer(&mut w, Some("192.168.1.0/24"));
+    assert_eq!(w.run(&checked(&files)).unwrap(), [""; 0]);
+    assert_eq!(w.exported().routes, files.routes);
+
+    // A commit may give the entry a subnet that was never advertised.
+    let mut moved = files.clone();
+    moved.routes[0].prefix = "192.168.2.0/24".to_owned();
+    w.run(&checked(&moved)).unwrap();
+    assert_eq!(w.exported().routes[0].prefix, "192.168.2.0/24");
 }
 
 #[test]
@@ -412,4 +425,83 @@ fn a_change_fails_once_after_a_full_ledger_has_forgotten_an_edit_in_soak() {
     assert_eq!(drift(&mut w, &files("by hand")), NONE);
     assert_eq!(drift(&mut w, &overwriting(&[event], &files("agreed"))), NONE);
     assert_eq!(drift(&mut w, &files("next")), NONE);
+}
+
+#[test]
+fn what_was_taken_from_a_machine_does_not_return_when_it_enrols_again() {
+    let edits: [fn(&mut World) -> Option<u64>; 4] = [
+        |_| None,
+        |w| Some(edit_group(w, json!({"removeNodes": [node(1).text()]}))),
+        |w| Some(by_hand(w, update(1, json!({"tags": []})))),
+        |w| Some(by_hand(w, Command::Route(RouteCommand::Delete { tenant: tenant(1), id: ROUTE }))),
+    ];
+    for (index, edit) in edits.into_iter().enumerate() {
+        let mut w = office();
+        let routes = if index == 3 {
+            json!([{"prefix": "192.168.1.0/24", "via": "net/web"}])
+        } else {
+            json!([])
+        };
+        (index == 3).then(|| w.ok(route_via(1, "192.168.1.0/24")));
+        let settings = json!({"nodes": {"net/web": {"tags": ["admin"]}}, "groups": {"ops": {"nodes": ["net/web"]}}, "routes": routes});
+        let files = v1::ApplyRequest { accept_machines: Some(true), ..repository(settings) };
+        w.run(&files).unwrap();
+        let events = Vec::from_iter(edit(&mut w));
+        w.ok(delete(1));
+        assert_eq!(drift(&mut w, &files), NONE, "{index}");
+        w.admit(4, json!({"node": "web"}));
+        assert_eq!(&*w.stored_node(4).name, "web");
+        w.run(&repository(json!({"groups": {"other": {}}}))).unwrap();
+        w.restart();
+        assert_eq!(drift(&mut w, &files), events, "{index}");
+        assert_eq!(drift(&mut w, &overwriting(&events, &files)), NONE, "{index}");
+    }
+}
+
+#[test]
+fn another_repository_does_not_end_a_deletion_that_follows_a_removal() {
+    let mut w = office();
+    let files = repository(json!({"groups": {"ops": {"users": ["ann"]}}}));
+    w.run(&files).unwrap();
+    edit_group(&mut w, json!({"removeUsers": [user(1).text()]}));
+    let deletion = delete_user(&w, "ann");
+    let event = by_hand(&mut w, deletion);
+    w.run(&repository(json!({"groups": {"other": {"users": []}}}))).unwrap();
+    w.ok(user_create(Some(1), 3, "ann", "basic"));
+    assert_eq!(drift(&mut w, &files), [event]);
+}
+
+#[test]
+fn no_lines_give_an_entrys_access_to_a_node_that_was_never_handed_over() {
+    let mut w = own::office("off");
+    own::join(&mut w, own::ANN, own::LAPTOP);
+    for settings in [
+        json!({"nodes": {"net/laptop": {"owner": "bob", "tags": ["admin"]}}}),
+        json!({"nodes": {"net/laptop": {}}, "groups": {"ops": {"nodes": ["net/laptop"]}}}),
+    ] {
+        let error = w.run(&repository(settings)).unwrap_err();
+        assert!(error.drift.is_none() && error.rejection.detail.contains("user ann"), "{error:?}");
+    }
+}
+
+#[test]
+fn the_lines_keep_a_disabling_and_name_no_future_event() {
+    let mut w = office();
+    w.ok(update(1, json!({"owner": "ann"})));
+    let mut files = start(&mut w);
+    files.nodes.values_mut().for_each(|it| it.status = Some("disabled".to_owned()));
+    w.ok(update(1, json!({"owner": ""})));
+    let deletion = delete_user(&w, "ann");
+    let events = [by_hand(&mut w, deletion), by_hand(&mut w, update(3, json!({"name": "screen"})))];
+    for entry in copy_lines(&mut w, &files, &events).nodes.values() {
+        assert_eq!((entry.status(), entry.seen), ("disabled", None));
+    }
+}
+
+#[test]
+fn a_deletion_cancels_a_deferred_creation_beside_a_pipeline() {
+    let mut w = office();
+    w.run(&repository(json!({"groups": {"ops": {}}}))).unwrap();
+    w.ok(delete(3));
+    assert_eq!(drift(&mut w, &repository(json!({"nodes": {"net/tv": {"key": key(9)}}}))), NONE);
 }
