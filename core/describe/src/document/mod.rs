@@ -103,22 +103,21 @@ pub fn plan(
     planner.renumbers = request.renumber();
     planner.overwritable = overwritable;
     planner.new_devices = new_devices;
-    let corrected = plan_renames(&mut planner, settings, &pruned)
-        .and_then(|()| drift::correct(&mut planner, settings))
-        .and_then(|it| {
-            plan_sections(&mut planner, it.as_ref().unwrap_or(settings), &pruned).map(|()| it)
-        })
-        .map_err(|it| renamed::mention_edit(&planner.original, shows_users, it))?;
+    let original = planner.original.clone();
+    let mention_edit = |it| renamed::mention_edit(&original, shows_users, it);
+    plan_renames(&mut planner, settings, &pruned).map_err(mention_edit)?;
+    let (corrected, corrections) = drift::correct(&planner, settings)?;
     // A corrected document always fails in `drift::check`.
     let corrected = corrected.map(|it| v1::ApplyRequest { settings: Some(it), ..request.clone() });
     let (submitted, request) = (settings, corrected.as_ref().unwrap_or(request));
     let settings = request.settings.as_ref().unwrap_or(submitted);
+    plan_sections(&mut planner, settings, &pruned).map_err(mention_edit)?;
 
     let items = planner.changes(state)?;
     renamed::check_skipped_machines(&planner, settings, &items)?;
     let mut plan = revocations::review(&planner, request, state, context, items.clone())?;
     if let Some(named) = &planner.overwritable {
-        drift::check(&planner, (submitted, request), (state, context), &plan, named)?;
+        drift::check(&planner, (submitted, request), &corrections, (state, context), &plan, named)?;
     }
     drift::acknowledge(&planner, request, Lookup::new(state, tenant)?, &items, &mut plan);
     if request.keep_restrictions() {

@@ -1,6 +1,5 @@
 //! The working state of one plan: a copy of the tenant, the notes, and lookups by name.
 
-use crate::document::drift::Correction;
 use crate::document::entries::EntryId;
 use crate::document::export::{node_name, owner_name};
 use crate::document::path::{Path, split_node_name};
@@ -46,8 +45,6 @@ pub(super) struct Planner {
     pub renumbers: bool,
     /// With `failOnDrift`: the events of the edits that the plan may overwrite.
     pub overwritable: Option<BTreeSet<u64>>,
-    /// With `failOnDrift`: the outdated entries, each of which fails the plan.
-    pub corrections: Vec<Correction>,
     /// The edit that this plan turns into an edit for each new device.
     pub new_devices: Option<v1::LedgerReference>,
     pub outline: u64,
@@ -92,7 +89,6 @@ impl Planner {
             accepts_machines: false,
             renumbers: false,
             overwritable: None,
-            corrections: Vec::new(),
             new_devices: None,
             outline: 0,
             seen: BTreeMap::new(),

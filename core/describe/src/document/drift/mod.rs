@@ -13,7 +13,7 @@ mod skip_tests;
 mod tests;
 
 pub(super) use agreement::acknowledge;
-pub(super) use outdated::{Correction, correct};
+pub(super) use outdated::correct;
 
 use crate::document::PlanError;
 use crate::document::path::invalid;
@@ -29,6 +29,7 @@ use cvlan_core::settings::{Action, Lookup, Plan, SettingNames};
 use cvlan_core::state::State;
 use cvlan_core::state::ledger::Entry;
 use cvlan_proto::v1::{self, FieldChange, ResourceChange};
+use outdated::Correction;
 use reused_names::ReusedNames;
 use std::collections::{BTreeMap, BTreeSet};
 use uuid::Uuid;
@@ -75,6 +76,7 @@ struct Conflict<'p> {
 pub(super) fn check(
     planner: &Planner,
     documents: (&v1::Settings, &v1::ApplyRequest),
+    corrections: &[Correction],
     before: (&State, &Context),
     plan: &Plan,
     named: &BTreeSet<u64>,
@@ -94,7 +96,7 @@ pub(super) fn check(
         overwrites.retain(|it| !it.edits.is_empty());
         Conflict { item, overwrites }
     }));
-    if planner.corrections.is_empty() && conflicts.iter().all(|it| it.overwrites.is_empty()) {
+    if corrections.is_empty() && conflicts.iter().all(|it| it.overwrites.is_empty()) {
         return Ok(());
     }
 
@@ -104,7 +106,7 @@ pub(super) fn check(
         tenant: planner.tenant_id,
         shows_users: planner.shows_users,
     };
-    let mut drift = list_edits(&conflicts, &planner.corrections, &names);
+    let mut drift = list_edits(&conflicts, corrections, &names);
     let needed = needed_ids(&conflicts);
     let rest = harmless_part(&conflicts, &needed);
     let patch = lines::patch(planner, documents, (state, context), &rest, &needed)?;

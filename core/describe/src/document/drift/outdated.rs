@@ -34,10 +34,10 @@ pub(in crate::document) struct Correction {
 
 /// Returns the corrected document, unless the plan is unchecked or nothing is outdated. The renames must have been planned.
 pub(in crate::document) fn correct(
-    planner: &mut Planner,
+    planner: &Planner,
     settings: &v1::Settings,
-) -> Result<Option<v1::Settings>, Rejection> {
-    let Some(named) = &planner.overwritable else { return Ok(None) };
+) -> Result<(Option<v1::Settings>, Vec<Correction>), Rejection> {
+    let Some(named) = &planner.overwritable else { return Ok((None, Vec::new())) };
     let entries = entries_of(settings);
     let mut corrector = Corrector { planner, named, entries, corrections: Vec::new() };
     corrector.correct_owners(settings)?;
@@ -46,8 +46,7 @@ pub(in crate::document) fn correct(
 
     let Corrector { entries, corrections, .. } = corrector;
     let corrected = (!corrections.is_empty()).then(|| with_entries(settings, &entries));
-    planner.corrections = corrections;
-    corrected.transpose().map_err(|error| invalid(error.to_string()))
+    Ok((corrected.transpose().map_err(|error| invalid(error.to_string()))?, corrections))
 }
 
 /// The parts of a user's deletion that concern an entry: see `Recorder::depart`.
