@@ -10,6 +10,7 @@ use std::future::Future;
 use std::io::IsTerminal;
 use std::process::ExitCode;
 use tokio::runtime::Builder;
+use tokio::signal::unix::{SignalKind, signal};
 use tracing::Level;
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::prelude::*;
@@ -50,26 +51,31 @@ pub fn run<E: AsRef<dyn Error>>(
 }
 
 /// Returns when the process receives SIGTERM or SIGINT.
-pub async fn shutdown_signal() {
-    use tokio::signal::unix::{SignalKind, signal};
-    match (signal(SignalKind::terminate()), signal(SignalKind::interrupt())) {
-        (Ok(mut terminate), Ok(mut interrupt)) => {
-            tokio::select! {
-                _ = terminate.recv() => {}
-                _ = interrupt.recv() => {}
-            }
+/// The call installs the handlers, so the future also sees a signal from before its first poll.
+pub fn shutdown_signal() -> impl Future<Output = ()> {
+    let terminate = listen_for(SignalKind::terminate());
+    let interrupt = listen_for(SignalKind::interrupt());
+    async {
+        tokio::select! {
+            () = terminate => {}
+            () = interrupt => {}
         }
-        // Without handlers, the signals terminate the process anyway.
-        (_, _) => std::future::pending().await,
     }
 }
 
-/// Returns when the process receives SIGUSR1, which means that a successor is taking over.
-pub async fn restart_signal() {
-    use tokio::signal::unix::{SignalKind, signal};
-    match signal(SignalKind::user_defined1()) {
-        Ok(mut restart) => drop(restart.recv().await),
-        Err(_) => std::future::pending().await,
+/// The same for SIGUSR1, which means that a successor is taking over.
+pub fn restart_signal() -> impl Future<Output = ()> {
+    listen_for(SignalKind::user_defined1())
+}
+
+fn listen_for(kind: SignalKind) -> impl Future<Output = ()> {
+    let handler = signal(kind);
+    async {
+        match handler {
+            Ok(mut handler) => drop(handler.recv().await),
+            // Without a handler, the signal terminates the process anyway.
+            Err(_) => std::future::pending().await,
+        }
     }
 }
 

@@ -241,6 +241,8 @@ async fn run(args: &Args) -> Result<ExitCode> {
         None => Box::pin(cvland.forwarder().run()),
     };
     let ident = cvland.start_ident();
+    // A signal during the rest of the start takes effect after it.
+    let (stop_signal, restart_signal) = (daemon::shutdown_signal(), daemon::restart_signal());
     let listener = local::listen(&args.socket).context("--socket")?;
     release_other_block(&args.state_dir, Some((ifname, args.listen_port))).await;
     if !args.userspace {
@@ -274,8 +276,8 @@ async fn run(args: &Args) -> Result<ExitCode> {
     let mut is_network_lost = false;
     let shutdown = async {
         tokio::select! {
-            () = daemon::shutdown_signal() => serve::Shutdown::Stop,
-            () = daemon::restart_signal() => serve::Shutdown::Restart,
+            () = stop_signal => serve::Shutdown::Stop,
+            () = restart_signal => serve::Shutdown::Restart,
             () = container_network_gone() => {
                 is_network_lost = true;
                 serve::Shutdown::Stop
