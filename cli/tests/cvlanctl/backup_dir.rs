@@ -380,6 +380,18 @@ fn a_restore_stops_if_other_files_prove_a_loss() {
 }
 
 #[test]
+fn a_copy_that_lacks_the_current_bundle_is_refused() {
+    let mut host = Host::start();
+    host.sh("ls backups/*/*.keys.age >copied");
+    host.restart_with("--history-days=400");
+    host.change("tenant create acme");
+    host.controller.kill();
+    host.sh("rm $(ls backups/*/*.keys.age | grep -vFf copied)");
+    assert_has(&host.check().unwrap_err(), ".keys.age is missing");
+    host.restore("--check --data-dir new --accept-loss").unwrap();
+}
+
+#[test]
 fn a_drill_does_not_hide_later_events() {
     let mut host = Host::start();
     host.controller.kill();

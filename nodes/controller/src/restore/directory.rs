@@ -17,6 +17,8 @@ use tempfile::TempDir;
 
 /// The file in keys/ that lists the epochs which a restore has replaced.
 pub const SUPERSEDED: &str = "superseded";
+const AMBIGUOUS_HINT: &str = "move the outdated files away, or use the first with --accept-loss";
+const MISSING_HINT: &str = "complete the copy, or use an older version with --accept-loss";
 /// Each epoch with its last known event.
 pub type EpochEnds = BTreeMap<String, u64>;
 
@@ -38,8 +40,8 @@ pub struct BackupDirectory {
     named: Option<BackupWriter>,
     /// By epoch. `writers` has only the files of each chosen history.
     histories: BTreeMap<String, Histories>,
-    /// The bundles that may be outdated, each with the reason.
-    doubts: BTreeMap<PathBuf, String>,
+    /// The bundles that may be outdated, each with the reason and a hint.
+    doubts: BTreeMap<PathBuf, (String, &'static str)>,
 }
 
 impl BackupDirectory {
@@ -91,6 +93,10 @@ impl BackupDirectory {
                 bundles.retain(|file| histories.has_bundle(file));
                 bundles.sort_by_key(|file| (file.seq, file.number));
                 let doubt = bundles_0_6::find_newest(bundles, histories, &files.increments);
+                let doubt = doubt.map(|it| (it, AMBIGUOUS_HINT)).or_else(|| {
+                    let missing = histories.chosen.find_missing(bundles.last()?)?;
+                    Some((format!("{} is missing", missing.path.display()), MISSING_HINT))
+                });
                 self.doubts.extend(bundles.last().map(|it| it.path.clone()).zip(doubt));
             }
         }
@@ -305,8 +311,7 @@ impl BackupDirectory {
         let current = bundles.iter().rposition(|file| file.seq <= seq).unwrap_or_default();
         let (older, newer) = bundles.split_at(current);
         for file in newer.iter().chain(older.iter().rev()) {
-            if let Some(doubt) = self.doubts.get(&file.path) {
-                let hint = "move the outdated files away, or use the first with --accept-loss";
+            if let Some((doubt, hint)) = self.doubts.get(&file.path) {
                 self.permit_loss(doubt, hint)?;
             }
             match self.decrypt(file, author) {

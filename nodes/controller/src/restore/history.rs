@@ -99,6 +99,13 @@ impl History {
         seq <= self.tip.last && has_root && is_in_order
     }
 
+    /// A later version of the bundle that a file names, but that the copy lacks.
+    pub fn find_missing(&self, newest: &BundleFile) -> Option<BundleFile> {
+        let (_, names) = self.named.get(newest.path.parent()?)?;
+        let mut named = names.iter().filter_map(|name| newest.parse_version(name));
+        named.find(|it| (it.seq, it.number) > (newest.seq, newest.number) && !it.path.exists())
+    }
+
     /// The last event that both are known to share.
     pub fn fork_from(&self, other: &Self) -> Option<u64> {
         other.steps.iter().rfind(|(seq, step)| self.passes(**seq, step.0)).map(|(seq, _)| *seq)
