@@ -7,9 +7,9 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 pub use crate::platform::{
-    FilterError, FilterTable, RuleLoss, TableWatch, check_forwarding_writable, confine_forwarding,
-    delete_connections, delete_unanswered_connections, ephemeral_ports, filter_ignores_marks,
-    find_closed_firewall, forwarding_set, has_source_nat_for, is_forwarding, is_forwarding_from,
+    FilterError, FilterTable, RuleLoss, SourceNat, TableWatch, check_forwarding_writable,
+    confine_forwarding, delete_connections, delete_unanswered_connections, ephemeral_ports,
+    filter_ignores_marks, find_closed_firewall, forwarding_set, is_forwarding, is_forwarding_from,
     is_tracking_connections,
 };
 

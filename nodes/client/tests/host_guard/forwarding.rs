@@ -8,6 +8,7 @@ use super::{has_nft, output};
 use crate::host_routes::change_settings;
 use crate::namespaces::{Netns, wait_for};
 use crate::{Daemon, Lan, connected, web_page};
+use cvlan_testkit::skip;
 
 const PEER: [&str; 2] = ["10.77.0.2", "fd77::2"];
 const ADVICE: &str = "--trusted-interfaces 'lan'";
@@ -30,6 +31,11 @@ fn start_hotspot(machine: &Netns) -> Lan<'_> {
     lan
 }
 
+/// Waits until the guard has read the hotspot's rules.
+fn wait_for_limit(machine: &Netns) {
+    wait_for("the limit", || !output(machine, "nft list ruleset").contains("0.0.0.0/0 accept"));
+}
+
 fn wait_for_access(lan: &Lan<'_>, has_access: bool) {
     for address in PEER {
         wait_for(address, || lan.there.pings(address) == has_access);
@@ -48,6 +54,7 @@ fn a_hotspots_client_needs_a_trusted_interface() {
     assert!(!output(&a.netns, "nft list ruleset").contains(" ct "), "the guard starts no tracking");
 
     let lan = start_hotspot(&a.netns);
+    wait_for_limit(&a.netns);
     for address in PEER {
         assert!(!lan.there.pings(address), "{address}");
     }
@@ -75,6 +82,42 @@ fn a_nat_rule_that_names_the_tunnel_makes_a_gateway_unless_root_limits_it() {
     add_rule();
     let daemon_a = a.start();
     wait_for_access(&lan, true);
+    change_settings(&daemon_a, r#"{"forward_trusted_only": true}"#);
+    wait_for_access(&lan, false);
+}
+
+#[test]
+fn a_nat_rule_may_name_a_destination_the_machines_address_or_the_index_of_the_tunnel() {
+    let Some((a, _b, _daemon_a, _daemon_b)) = connected().filter(|_| has_nft()) else { return };
+    let lan = start_hotspot(&a.netns);
+    let set_rule = |rule: &str| {
+        let first = "flush chain inet shared out; add rule inet shared out iifname lan masquerade";
+        output(&a.netns, &format!("nft '{first}; insert rule inet shared out {rule}'"));
+    };
+    for rule in ["oif cvlan0 masquerade", "meta nfproto ipv4 snat ip to 10.77.0.1"] {
+        set_rule(rule);
+        wait_for_access(&lan, true);
+        set_rule("ip saddr 10.77.0.0/24 masquerade");
+        wait_for_access(&lan, false);
+    }
+
+    set_rule("ip daddr 10.77.0.0/24 masquerade");
+    wait_for("the named destination", || lan.there.pings(PEER[0]));
+    assert!(!lan.there.pings(PEER[1]));
+}
+
+#[test]
+fn a_gateway_with_iptables_legacy_forwards_until_root_limits_it() {
+    let Some((a, _b, daemon_a, _daemon_b)) = connected().filter(|_| has_nft()) else { return };
+    let lan = start_hotspot(&a.netns);
+    output(&a.netns, "nft delete table inet shared");
+    let rule = "-w -t nat -A POSTROUTING -o cvlan0 -j MASQUERADE";
+    let added = output(&a.netns, &format!("iptables-legacy {rule} && echo added || true"));
+    if !added.contains("added") {
+        return skip("this host has no NAT with iptables-legacy");
+    }
+
+    wait_for("the access", || lan.there.pings(PEER[0]));
     change_settings(&daemon_a, r#"{"forward_trusted_only": true}"#);
     wait_for_access(&lan, false);
 }
@@ -109,6 +152,7 @@ fn forwarded_ports_work_in_both_directions() {
 
     wait_for("the peer reaches the LAN's port", || web_page::downloads(&b.netns, "10.77.0.1"));
     assert!(web_page::downloads(&lan.there, "192.168.7.1"));
+    wait_for_limit(&a.netns);
     assert!(!lan.there.pings(PEER[0]));
 }
 

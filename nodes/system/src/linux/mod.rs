@@ -31,6 +31,7 @@ mod route_feed;
 mod routing;
 mod search_list;
 mod sock_diag;
+mod source_nat;
 mod source_rules;
 mod sysctls;
 mod tailscale;
@@ -64,7 +65,7 @@ pub use interfaces::{
 };
 pub use neighbours::{confirm_neighbours, resolve_neighbour};
 pub use netlink::{interface_to, source_to};
-pub use nft::{FilterError, FilterTable, find_closed_firewall, has_source_nat_for};
+pub use nft::{FilterError, FilterTable, find_closed_firewall};
 pub use nft_watch::{RuleLoss, TableWatch};
 pub use policy_routes::policy_egress;
 pub use reply_rules::allow_blocked_replies;
@@ -74,6 +75,7 @@ pub use routing::{
 };
 pub use search_list::search_domains;
 pub use sock_diag::find_round_trip;
+pub use source_nat::SourceNat;
 pub use sysctls::{ephemeral_ports, filter_ignores_marks};
 pub use tailscale::{InputChain, read_tailnet};
 pub use tcp_sockets::{is_local_client, tcp_connections, tcp_listeners};

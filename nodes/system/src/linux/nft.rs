@@ -129,7 +129,7 @@ fn mentions_cvlan(rules: &str, ifname: &str, ranges: &[IpNet]) -> bool {
     })
 }
 
-fn chain_mentions_cvlan(chain: &str, ifname: &str, ranges: &[IpNet]) -> bool {
+pub(super) fn chain_mentions_cvlan(chain: &str, ifname: &str, ranges: &[IpNet]) -> bool {
     chain.split([' ', '\t', '\n', ',']).any(|word| {
         if let Some(name) = word.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')) {
             return name
@@ -139,25 +139,6 @@ fn chain_mentions_cvlan(chain: &str, ifname: &str, ranges: &[IpNet]) -> bool {
         let prefix = word.parse::<IpNet>().or_else(|_| word.parse::<IpAddr>().map(IpNet::from));
         prefix.is_ok_and(|prefix| ranges.iter().any(|range| range.contains(&prefix)))
     })
-}
-
-/// Returns true if another program's rule applies source NAT to the packets that leave through this device, and names it.
-pub async fn has_source_nat_for(ifname: &str) -> bool {
-    let ruleset = run(&["-s", "-t", "list", "ruleset"], "").await.unwrap_or_default();
-    without_own_tables(&ruleset).lines().any(|rule| is_source_nat_for(rule, ifname))
-}
-
-fn is_source_nat_for(rule: &str, ifname: &str) -> bool {
-    let rule = rule.split(" comment ").next().unwrap_or_default();
-    let Some((_, rest)) = rule.split_once("oifname ").or_else(|| rule.split_once("oif ")) else {
-        return false;
-    };
-    let end = if rest.starts_with('{') { '}' } else { ' ' };
-    let (devices, action) = rest.split_once(end).unwrap_or_default();
-    // A rule of iptables may be listed as `xt target "MASQUERADE"`. OpenWrt jumps to the chain of a zone that masquerades.
-    let is_nat = |word: &str| ["masquerade", "snat"].contains(&word) || word.starts_with("srcnat_");
-    let action = action.to_ascii_lowercase();
-    chain_mentions_cvlan(devices, ifname, &[]) && action.split([' ', '"']).any(is_nat)
 }
 
 /// If ufw or firewalld is active and has no rule for the device, returns the command that opens it permanently.
@@ -255,7 +236,7 @@ struct Item {
 }
 
 /// Removes all of `cvland`'s tables from the ruleset text. Some of their sets change with the host's traffic.
-fn without_own_tables(rules: &str) -> String {
+pub(super) fn without_own_tables(rules: &str) -> String {
     let mut is_own = false;
     let others = rules.lines().filter(|line| {
         if line.starts_with("table ") {
@@ -338,25 +319,6 @@ fn parse_error(text: &str) -> FilterError {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn source_nat_counts_only_if_it_names_the_device() {
-        for (rule, expected) in [
-            (r#"oifname "cvlan0" counter masquerade"#, true),
-            (r#"ip saddr 10.8.0.0/24 oif "cvlan0" snat to 10.77.0.1"#, true),
-            (r#"oifname { "eth0", "cvlan0" } masquerade"#, true),
-            (r#"oifname "cvlan*" counter xt target "MASQUERADE""#, true),
-            (r#"oifname "cvlan0" jump srcnat_vpn"#, true),
-            (r#"oifname "cvlan0" goto nat_POST_trusted"#, false),
-            ("ip saddr 10.42.0.0/24 ip daddr != 10.42.0.0/24 masquerade", false),
-            (r#"oifname != "cvlan0" masquerade"#, false),
-            (r#"iifname "cvlan0" oifname "eth0" masquerade"#, false),
-            (r#"oifname "eth0" iifname "cvlan0" masquerade"#, false),
-            (r#"oifname "cvlan0" accept comment "no masquerade""#, false),
-        ] {
-            assert_eq!(is_source_nat_for(rule, "cvlan0"), expected, "{rule}");
-        }
-    }
 
     #[test]
     fn errors_include_a_remedy() {

@@ -26,9 +26,8 @@ use cvlan_system::host_routes::RouteOrigin;
 use cvlan_system::interfaces::Interfaces;
 use cvlan_system::network_watch::{NetworkWatch, Watch};
 use cvlan_system::packet_filter::{
-    FilterError, FilterTable, PacketFilter, RuleLoss, TableWatch, delete_connections,
-    ephemeral_ports, filter_ignores_marks, has_source_nat_for, is_forwarding,
-    is_tracking_connections,
+    FilterError, FilterTable, PacketFilter, RuleLoss, SourceNat, TableWatch, delete_connections,
+    ephemeral_ports, filter_ignores_marks, is_forwarding, is_tracking_connections,
 };
 use cvlan_tunnel::Tunnel;
 use futures_util::FutureExt as _;
@@ -44,6 +43,8 @@ use tokio::time::{Instant, sleep_until};
 pub(super) const RETIRED_TABLE_PREFIX: &str = "cvlan-egress-";
 const REPLIES_TUNNELED: &str = "replies_tunneled";
 const RELOAD_FAULT_LIFETIME: Duration = Duration::from_secs(600);
+/// Limits the reading of the host's rules to one part in this many of the time. Kubernetes has many, and changes them often.
+const NAT_READ_PAUSE_FACTOR: u32 = 20;
 
 /// The daemon's side of the guard.
 #[derive(Default)]
@@ -59,9 +60,9 @@ pub struct HostGuard {
     table_watch: TableWatch,
     /// A new NAT rule ends the stateless rules, which cannot tell its replies. It may also name the tunnel.
     ruleset_watch: TableWatch,
-    is_stateless: bool,
-    /// See [`GuardRules::has_tunnel_nat`].
-    has_tunnel_nat: bool,
+    source_nat: SourceNat,
+    /// The rules are not read again before this time.
+    nat_read_after: Instant,
     network: Watch,
     state: watch::Receiver<GuardedState>,
     capture: watch::Receiver<CaptureReport>,
@@ -87,8 +88,8 @@ impl<T: Tunnel> Daemon<T> {
             ifname: self.ifname.clone(),
             table_watch: TableWatch::new(table.name()),
             ruleset_watch: TableWatch::of_all_tables(),
-            is_stateless: false,
-            has_tunnel_nat: has_source_nat_for(&self.ifname).await,
+            source_nat: SourceNat::read().await,
+            nat_read_after: Instant::now(),
             table,
             network: Watch::with_routes(),
             state: self.host_guard.state.subscribe(),
@@ -184,9 +185,10 @@ impl HostGuard {
                     self.reload_reported_until = None;
                 }
                 () = self.network.changed() => {}
-                () = nat_changed(&self.ruleset_watch, &self.ifname, self.is_stateless) => {
-                    self.has_tunnel_nat = has_source_nat_for(&self.ifname).await;
-                }
+                () = async {
+                    sleep_until(self.nat_read_after).await;
+                    self.ruleset_watch.ruleset_changed().await;
+                } => self.read_source_nat().await,
             }
             // A firewall reload wakes several watches. Once the table is back, its own watch no longer shows the loss.
             if let Some(loss) = self.table_watch.rules_lost().now_or_never() {
@@ -198,6 +200,12 @@ impl HostGuard {
             remove_table(&self.table).await;
         }
         self.set_dns_servers(Vec::new());
+    }
+
+    async fn read_source_nat(&mut self) {
+        let started = Instant::now();
+        self.source_nat = SourceNat::read().await;
+        self.nat_read_after = started + started.elapsed() * NAT_READ_PAUSE_FACTOR;
     }
 
     fn set_dns_servers(&mut self, servers: Vec<IpAddr>) {
@@ -276,7 +284,7 @@ impl HostGuard {
             dns_servers: &dns_servers,
             interfaces: &interfaces,
             is_tracking,
-            has_tunnel_nat: self.has_tunnel_nat,
+            source_nat: &self.source_nat,
         };
         let replies = (!state.replies.clients.is_empty()).then(|| ReplyRules {
             ifname: &self.ifname,
@@ -286,7 +294,6 @@ impl HostGuard {
             is_forwarding: is_forwarding(false) || is_forwarding(true),
         });
         let replies = replies.as_ref();
-        self.is_stateless = !is_tracking;
         let script = rules.script(self.table.name(), replies);
         if script == self.script && self.table.rules().await.is_ok_and(|now| now == self.listing) {
             return Ok(());
@@ -304,16 +311,6 @@ impl HostGuard {
         self.listing = self.table.rules().await.unwrap_or_default();
         Ok(())
     }
-}
-
-/// A host that tracks connections may change its rules all the time, as Kubernetes does. Only those for the tunnel count there.
-async fn nat_changed(watch: &TableWatch, ifname: &str, is_stateless: bool) {
-    if is_stateless {
-        return watch.ruleset_changed().await;
-    }
-    // A rule may have a wildcard in place of the number.
-    let stem = ifname.trim_end_matches(|it: char| it.is_ascii_digit());
-    watch.named_changed(if stem.is_empty() { ifname } else { stem }).await;
 }
 
 /// Removes the table that a killed daemon with this UDP port has left.

@@ -8,6 +8,7 @@ use crate::cvland::dns::is_user_defined_bridge;
 use crate::preferences::InterfacePattern;
 use cvlan_system::dns_capture::RESPONSE_MARK;
 use cvlan_system::interfaces::Interfaces;
+use cvlan_system::packet_filter::SourceNat;
 use cvlan_system::routing::{MARK, RouteTarget};
 use ipnet::IpNet;
 use std::collections::{BTreeMap, BTreeSet};
@@ -45,7 +46,7 @@ pub(super) struct GuardedState {
     pub dns_address: Option<IpAddr>,
     /// The interfaces that the administrator exempts.
     pub trusted: Vec<InterfacePattern>,
-    /// By default, the host's NAT rules decide: see [`GuardRules::has_tunnel_nat`].
+    /// By default, the host's NAT rules decide: see [`SourceNat::intended_destinations`].
     pub forward_trusted_only: Option<bool>,
     /// The machine is a subnet router or an exit node.
     pub is_router: bool,
@@ -72,8 +73,7 @@ pub(super) struct GuardRules<'a> {
     pub interfaces: &'a Interfaces,
     /// The kernel tracks connections for other rules.
     pub is_tracking: bool,
-    /// A source NAT rule of the host names the tunnel, so the administrator means the machine to be a gateway.
-    pub has_tunnel_nat: bool,
+    pub source_nat: &'a SourceNat,
 }
 
 impl GuardRules<'_> {
@@ -148,9 +148,6 @@ flush set inet {table} {NOT_FORWARDED}
 
     /// Keeps other hosts from getting this machine's access through masquerading, as the clients of a hotspot would.
     /// The hook follows the host's firewall, so the set omits the packets that the firewall drops.
-    ///
-    /// Without connection tracking the host has no NAT, and peers refuse every forwarded packet. The chain drops those
-    /// too, so that it already holds when another program adds its first NAT rule.
     fn forward_rules(&self) -> Vec<String> {
         let mut rules = vec![
             "type filter hook forward priority 100;".to_owned(),
@@ -167,16 +164,23 @@ flush set inet {table} {NOT_FORWARDED}
         rules.extend(self.is_tracking.then(|| errors.to_owned()));
 
         // With destination NAT, the administrator has chosen the peer and its port.
-        let requests = "ct direction original ct status & dnat == 0";
+        let requests =
+            if self.is_tracking { "ct direction original ct status & dnat == 0" } else { "" };
         let record = |set| format!("update @{set} {{ iifname }}");
-        if self.state.forward_trusted_only.unwrap_or(!self.has_tunnel_nat) {
-            let requests = if self.is_tracking { requests } else { "" };
-            // A full set ends its rule, so the drop has its own.
-            rules.push(format!("{requests} {}", record(NOT_FORWARDED)));
-            rules.push(format!("{requests} counter drop"));
-        } else if self.is_tracking {
-            rules.push(format!("{requests} ct status snat {}", record(FORWARDED)));
+        let intended = match self.state.forward_trusted_only {
+            Some(true) => Vec::new(),
+            Some(false) => SourceNat::anywhere(),
+            None => self.source_nat.intended_destinations(self.ifname, &self.state.addresses),
+        };
+        for prefix in intended {
+            let to = format!("{} daddr {prefix}", family(prefix.addr()));
+            let recorded = format!("{to} {requests} ct status snat {}", record(FORWARDED));
+            rules.extend(self.is_tracking.then_some(recorded));
+            rules.push(format!("{to} accept"));
         }
+        // A full set ends its rule, so the drop has its own.
+        rules.push(format!("{requests} {}", record(NOT_FORWARDED)));
+        rules.push(format!("{requests} counter drop"));
         rules
     }
 
