@@ -44,3 +44,33 @@ fn a_failure_names_the_edits_and_prints_lines_that_end_it() {
     save(&shell, "main.yaml", FILE);
     assert_eq!(run(&shell, PLAN).exit, 3, "the files have agreed, so a commit may change both");
 }
+
+#[test]
+fn a_deleted_users_name_is_freed_by_the_whole_repository_and_not_by_one_file() {
+    let controller = Controller::start();
+    let shell = Shell::admin(&controller);
+    shell.run("tenant create acme").ok();
+    shell.run("context tenant acme").ok();
+    let create = ["user", "create", "ann", "--role", "basic", "--password-stdin"];
+    shell.with_stdin(&create, "correct-horse-battery").ok();
+    std::fs::create_dir(shell.dir.path().join("acme")).unwrap();
+    let users = "users: {ann: {role: tenantadmin}}";
+    save(&shell, "acme/main.yaml", FILE);
+    save(&shell, "acme/users.yaml", users);
+    let apply = |files: &str| run(&shell, &format!("apply {files} --fail-on-drift --yes"));
+    apply("./acme").ok();
+
+    shell.run("user delete ann --yes").ok();
+    apply("./acme/main.yaml").ok();
+    shell.with_stdin(&create, "correct-horse-battery").ok();
+    let stale = apply("./acme");
+    assert!(stale.exit == 1 && stale.err.contains("deleted user ann"), "{stale:?}");
+
+    // A saved plan keeps what it was made from.
+    std::fs::remove_file(shell.dir.path().join("acme/users.yaml")).unwrap();
+    run(&shell, "plan ./acme --fail-on-drift --out ./plan.json").ok();
+    apply("./plan.json").ok();
+    save(&shell, "acme/users.yaml", users);
+    apply("./acme/").ok();
+    assert_eq!(shell.run("user get ann -o json").json()["role"], "tenantadmin");
+}

@@ -102,6 +102,7 @@ pub fn plan(
     planner.accepts_machines = request.accept_machines();
     planner.renumbers = request.renumber();
     planner.overwritable = overwritable;
+    planner.input_label = request.input_label().to_owned();
     planner.new_devices = new_devices;
     let original = planner.original.clone();
     let mention_edit = |it| renamed::mention_edit(&original, shows_users, it);

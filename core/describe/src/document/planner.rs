@@ -45,6 +45,8 @@ pub(super) struct Planner {
     pub renumbers: bool,
     /// With `failOnDrift`: the events of the edits that the plan may overwrite.
     pub overwritable: Option<BTreeSet<u64>>,
+    /// `ApplyRequest.input_label`, or empty.
+    pub input_label: String,
     /// The edit that this plan turns into an edit for each new device.
     pub new_devices: Option<v1::LedgerReference>,
     pub outline: u64,
@@ -89,6 +91,7 @@ impl Planner {
             accepts_machines: false,
             renumbers: false,
             overwritable: None,
+            input_label: String::new(),
             new_devices: None,
             outline: 0,
             seen: BTreeMap::new(),

@@ -70,11 +70,24 @@ fn as_invalid(failure: Failure) -> Failure {
     }
 }
 
+/// Counts the arguments of each type, which tells all of a repository from some of its files. Their names would differ
+/// between two checkouts.
+pub fn input_label(arguments: &[String]) -> String {
+    let directories = arguments.iter().filter(|it| is_directory(it)).count();
+    let files = arguments.iter().filter(|it| *it != "-").count() - directories;
+    let stdin = if directories + files < arguments.len() { "-stdin" } else { "" };
+    format!("{directories}-directories-{files}-files{stdin}")
+}
+
+fn is_directory(argument: &str) -> bool {
+    argument != "-" && Path::new(argument).is_dir()
+}
+
 /// Reads files, the YAML files of directories, and `-` for standard input.
 pub fn read_sources(arguments: &[String]) -> Result<Vec<Source>, Failure> {
     let mut names = Vec::new();
     for argument in arguments {
-        match argument != "-" && Path::new(argument).is_dir() {
+        match is_directory(argument) {
             true => names.extend(yaml_files(Path::new(argument))?),
             false => names.push(argument.clone()),
         }

@@ -9,7 +9,7 @@ use crate::commands::change_plan::{
 use crate::commands::policy::replay::ReplayOption;
 use crate::commands::policy::request::PolicyClient;
 use crate::commands::settings::drift;
-use crate::commands::settings::files::{SourceMap, invalid, parse, read_sources};
+use crate::commands::settings::files::{SourceMap, input_label, invalid, parse, read_sources};
 use crate::commands::settings::plan_file::PlanFile;
 use crate::failure::{DIFFERS, Failure};
 use crate::file::check_target;
@@ -18,6 +18,7 @@ use crate::output::prompt::confirm;
 use clap::Args;
 use cvlan_core::name::plural;
 use cvlan_core::policy::size::REQUEST_BYTES_MAX;
+use cvlan_core::released_text::refuses_field;
 use cvlan_operations::{Operation, Routed, SettingsApply, SettingsPlan, TenantGet};
 use cvlan_proto::v1;
 use std::path::PathBuf;
@@ -137,6 +138,7 @@ impl Input {
                         refuse_unchecked: self.safeguards.refuse_unchecked(),
                         fail_on_drift: self.fail_on_drift.then_some(true),
                         overwrite: (!overwrite.is_empty()).then(|| overwrite.into()),
+                        input_label: self.fail_on_drift.then(|| input_label(&self.files)),
                         accept_machines: self.accept_machines.then_some(true),
                         renumber: self.renumber.then_some(true),
                         ..Default::default()
@@ -179,6 +181,22 @@ impl Submission {
                  without --prune",
             ));
         }
+        let mut response = self.post::<O>().await;
+        // An older controller records no deleted users, so it needs no label.
+        if response.as_ref().is_err_and(|it| refuses_field(&it.detail, "inputLabel")) {
+            self.request.input_label = None;
+            response = self.post::<O>().await;
+        }
+        let explain = |failure| drift::report(global, &self.request, self.sources.locate(failure));
+        let plan = response.map_err(explain)?;
+        self.request.planned_at.clone_from(&plan.planned_at);
+        Ok(plan)
+    }
+
+    async fn post<O>(&mut self) -> Result<v1::ChangePlan, Failure>
+    where
+        O: Routed<Request = v1::ApplyRequest, Response = v1::ChangePlan>,
+    {
         let route = || operation::<O>(Some(&self.tenant.id), "");
         let body = request_body(&self.request);
         let response = if O::ROUTE.path == <SettingsPlan>::ROUTE.path {
@@ -186,10 +204,7 @@ impl Submission {
         } else {
             self.client.call_json(route(), body).await
         };
-        let explain = |failure| drift::report(global, &self.request, self.sources.locate(failure));
-        let plan = response.map_err(explain)?.message;
-        self.request.planned_at.clone_from(&plan.planned_at);
-        Ok(plan)
+        Ok(response?.message)
     }
 
     fn expand_scans(&self, plan: &mut v1::ChangePlan) {

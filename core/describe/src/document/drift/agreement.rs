@@ -63,7 +63,7 @@ pub(in crate::document) fn acknowledge(
         Vec::from_iter(unmanaged.chain([edit.entry.key.to_reference(edit.entry.seq)]))
     });
     let mut agreed = Vec::from_iter(agreed.take(AGREED_MAX));
-    let repository = Repository::new(ledger, settings, &scope.listed);
+    let repository = Repository::new(planner, settings, &scope.listed);
     for kind in repository::KINDS {
         // Only a checked plan shows that the document names no deleted user.
         if planner.fails_on_drift() && (planner.shows_users || kind != ResourceKind::User) {

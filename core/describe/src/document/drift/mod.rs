@@ -41,6 +41,7 @@ const EDITS_MAX: usize = 1_000;
 const RESOURCES_MAX: usize = 20;
 /// Maximum number of edits in the rejection's sentence.
 const NAMED_MAX: usize = 3;
+const INPUT_LABEL_BYTES_MAX: usize = 63;
 
 /// The events that the plan may overwrite; `None` if the request does not check for drift.
 pub(super) fn parse_options(
@@ -59,6 +60,13 @@ pub(super) fn parse_options(
         return Err(invalid("`failOnDrift` and `keepRestrictions` exclude each other; remove one"));
     }
     level_needed(context.level, LEVEL_12)?;
+    let label = request.input_label();
+    let is_plain = label.bytes().all(|it| it.is_ascii_alphanumeric() || it == b'-');
+    if !is_plain || label.len() > INPUT_LABEL_BYTES_MAX {
+        return Err(invalid(format!(
+            "`inputLabel` may have at most {INPUT_LABEL_BYTES_MAX} letters, digits and hyphens"
+        )));
+    }
     let parse = |text: String| {
         text.parse()
             .map_err(|_| invalid(format!("`overwrite`: {text:?} is not the number of an event")))

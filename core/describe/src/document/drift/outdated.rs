@@ -40,7 +40,7 @@ pub(in crate::document) fn correct(
 ) -> Result<(Option<v1::Settings>, Vec<Correction>), Rejection> {
     let Some(named) = &planner.overwritable else { return Ok((None, Vec::new())) };
     let entries = entries_of(settings);
-    let repository = Repository::new(&planner.original.ledger, settings, &entries);
+    let repository = Repository::new(planner, settings, &entries);
     let agreed = repository::KINDS.into_iter();
     let agreed = agreed.filter_map(|it| Some((it, repository.agreed_deletion(it)?))).collect();
     let mut corrector = Corrector { planner, named, agreed, entries, corrections: Vec::new() };

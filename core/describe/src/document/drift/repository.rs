@@ -4,10 +4,14 @@
 //! setting is managed in only one. So a checked apply stores a few of its settings as *witnesses*, each with the newest deletion
 //! that it has agreed with. A later document that has one of those settings comes from the same repository.
 //!
-//! A document without the section may be a single file of its repository. Its witnesses therefore count only for a document
-//! whose section has nothing but deleted names, because dropping those leaves no section in the request either.
+//! A single file has the witnesses of its repository too. So an agreement holds only for documents with the same `inputLabel`,
+//! or for all if the request had none.
+//!
+//! A document that lacks the section has only weak witnesses. They count only for a document whose section has nothing but
+//! deleted names, because dropping those leaves no section in the request either.
 
 use crate::document::entries::{Entries, EntryId};
+use crate::document::planner::Planner;
 use cvlan_core::settings::ResourceKind;
 use cvlan_core::settings::drift::{DriftEntry, Identity, Part, Slot};
 use cvlan_core::state::ledger::Ledger;
@@ -29,11 +33,13 @@ pub(super) struct Repository<'d> {
     ledger: &'d Ledger,
     entries: &'d Entries,
     has_policy: bool,
+    label: &'d str,
 }
 
 impl<'d> Repository<'d> {
-    pub fn new(ledger: &'d Ledger, settings: &v1::Settings, entries: &'d Entries) -> Self {
-        Self { ledger, entries, has_policy: settings.policy.is_some() }
+    pub fn new(planner: &'d Planner, settings: &v1::Settings, entries: &'d Entries) -> Self {
+        let has_policy = settings.policy.is_some();
+        Self { ledger: &planner.original.ledger, entries, has_policy, label: &planner.input_label }
     }
 
     /// The event of the newest deletion that this repository has agreed with in a section.
@@ -46,9 +52,11 @@ impl<'d> Repository<'d> {
         });
         let counts = |record: &DriftEntry| {
             let Part::Member(field, witness) = &record.part else { return false };
-            let is_of_section = *field == record_field(kind, true)
-                || is_empty_without_deleted && *field == record_field(kind, false);
-            is_of_section && self.has(witness)
+            let is_of_section = |label| {
+                *field == record_field(kind, true, label)
+                    || is_empty_without_deleted && *field == record_field(kind, false, label)
+            };
+            (is_of_section(self.label) || is_of_section("")) && self.has(witness)
         };
         Slot::REPOSITORIES.edits(self.ledger).into_iter().filter(counts).map(|it| it.event).max()
     }
@@ -59,7 +67,7 @@ impl<'d> Repository<'d> {
         let deletions = DriftEntry::all(self.ledger).filter(is_deletion);
         let Some(newest) = deletions.map(|it| it.event).max() else { return Vec::new() };
 
-        let field = record_field(kind, has_section);
+        let field = record_field(kind, has_section, self.label);
         let parts = self.witnesses(kind).into_iter().map(|it| Part::member(&field, it));
         let is_recorded = |part: &Part| {
             Slot::REPOSITORIES.edits_of(self.ledger, part).iter().any(|it| it.event >= newest)
@@ -119,8 +127,8 @@ impl<'d> Repository<'d> {
 }
 
 /// The field under which the ledger has the witnesses of a section.
-fn record_field(kind: ResourceKind, has_section: bool) -> String {
-    format!("{}{}", if has_section { "" } else { "no-" }, kind.as_str())
+fn record_field(kind: ResourceKind, has_section: bool, label: &str) -> String {
+    format!("{}{}@{label}", if has_section { "" } else { "no-" }, kind.as_str())
 }
 
 fn managed_fields(entry: &Value) -> impl Iterator<Item = &String> + Clone {

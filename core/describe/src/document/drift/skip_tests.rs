@@ -321,6 +321,44 @@ fn files_may_drop_their_only_user_and_list_a_namesake() {
 }
 
 #[test]
+fn a_single_file_frees_no_name_for_its_repository() {
+    let labelled = |label: &str, settings: &Value| v1::ApplyRequest {
+        input_label: Some(label.to_owned()),
+        ..repository(settings.clone())
+    };
+    let sections = [
+        ("users", "ann", json!({"role": "member"})),
+        ("nodes", "net/pc", json!({"owner": "ann", "tags": ["admin"]})),
+    ];
+    for (section, key, entry) in sections {
+        for file in [
+            json!({}),
+            json!({"policy": {}}),
+            json!({"cvlans": {"net": {}}, "policy": {}}),
+            json!({"groups": {"ops": {"users": []}}}),
+            json!({"users": {"bob": {"role": "basic"}}, "nodes": {"net/web": {"tags": []}}}),
+        ] {
+            let mut w = office();
+            w.ok(user_create(Some(1), 2, "bob", "basic"));
+            let mut all = file.clone();
+            all[section][key] = entry.clone();
+            let all = labelled("directory", &all);
+            w.run(&all).unwrap();
+            let deletion = delete_user(&w, "ann");
+            let event = by_hand(&mut w, deletion);
+
+            w.run(&labelled("file", &file)).unwrap();
+            w.ok(user_create(Some(1), 3, "ann", "basic"));
+            w.restart();
+            assert_eq!(drift(&mut w, &all), [event], "{section} {file}");
+
+            w.run(&labelled("directory", &file)).unwrap();
+            assert_eq!(drift(&mut w, &all), NONE, "{section} {file}");
+        }
+    }
+}
+
+#[test]
 fn a_plan_agrees_with_no_deletion_that_follows_it() {
     let mut w = office();
     w.ok(user_create(Some(1), 2, "bob", "basic"));

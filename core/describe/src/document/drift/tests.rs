@@ -432,6 +432,7 @@ fn contradicting_options_are_refused() {
         json!({"overwrite": ["1"]}),
         json!({"failOnDrift": true, "overwrite": ["all"]}),
         json!({"failOnDrift": true, "keepRestrictions": true}),
+        json!({"failOnDrift": true, "inputLabel": "a/b"}),
     ] {
         let request =
             v1::ApplyRequest { settings: Some(Default::default()), ..from_value(options).unwrap() };

@@ -276,5 +276,12 @@ export interface ApplyRequest {
     | boolean
     | undefined;
   /** With fail_on_drift. Strings: the events of the edits that the plan may overwrite, as in DriftEdit. */
-  overwrite?: Array<any> | undefined;
+  overwrite?:
+    | Array<any>
+    | undefined;
+  /**
+   * With fail_on_drift. Tells a repository's whole document from a part of it, in at most 63 letters, digits and hyphens.
+   * A document that drops a deleted user's name frees it only for documents with the same label.
+   */
+  inputLabel?: string | undefined;
 }
