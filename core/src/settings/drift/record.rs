@@ -303,7 +303,7 @@ impl<'a> Recorder<'a> {
     }
 
     /// A file may name a user in several places, and each place may belong to another repository. So the user's name gets an
-    /// edit for the policy, for groups at large, and for each of its own. Any repository may list users and owners, so the edit
+    /// edit for the policy, and for each of its groups. Any repository may list users, owners and new members, so the edit
     /// of the user's existence never ends. Each repository agrees with it in [`Slot::REPOSITORIES`].
     fn depart(&mut self, old: &Version, Departure { groups, is_new }: &Departure) {
         let is_user = old.slot.kind == ResourceKind::User;
@@ -326,7 +326,7 @@ impl<'a> Recorder<'a> {
         if is_user {
             let slot = Slot::deleted_user(old.fields.text(Part::Name.field()));
             let groups = groups.iter().map(|it| Part::member("groups", it.id));
-            for part in groups.chain([Part::Existence, Part::of("groups"), Part::of("policy")]) {
+            for part in groups.chain([Part::Existence, Part::of("policy")]) {
                 self.push(&slot, &part, vec![old.id.clone()]);
             }
         }

@@ -71,11 +71,21 @@ fn as_invalid(failure: Failure) -> Failure {
 }
 
 /// Counts the arguments of each type, which tells all of a repository from some of its files. Their names would differ
-/// between two checkouts.
+/// between two checkouts. A directory's files count as that directory if there are several, and none is missing.
 pub fn input_label(arguments: &[String]) -> String {
-    let directories = arguments.iter().filter(|it| is_directory(it)).count();
-    let files = arguments.iter().filter(|it| *it != "-").count() - directories;
-    let stdin = if directories + files < arguments.len() { "-stdin" } else { "" };
+    let mut directories = arguments.iter().filter(|it| is_directory(it)).count();
+    let mut files = 0;
+    let mut by_directory = BTreeMap::<_, usize>::new();
+    for file in arguments.iter().filter(|it| *it != "-" && !is_directory(it)) {
+        *by_directory.entry(Path::new(".").join(file).with_file_name("")).or_default() += 1;
+    }
+    for (directory, count) in by_directory {
+        match count > 1 && yaml_files(&directory).is_ok_and(|all| all.len() <= count) {
+            true => directories += 1,
+            false => files += count,
+        }
+    }
+    let stdin = if arguments.iter().any(|it| it == "-") { "-stdin" } else { "" };
     format!("{directories}-directories-{files}-files{stdin}")
 }
 

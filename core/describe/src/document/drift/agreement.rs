@@ -66,7 +66,7 @@ pub(in crate::document) fn acknowledge(
     let repository = Repository::new(planner, settings, &scope.listed);
     for kind in repository::KINDS {
         // Only a checked plan shows that the document names no deleted user.
-        if planner.fails_on_drift() && (planner.shows_users || kind != ResourceKind::User) {
+        if planner.fails_on_drift() && (planner.shows_users || kind == ResourceKind::Node) {
             agreed.extend(repository.agree(kind, scope.has_section(kind)));
         }
     }
@@ -235,9 +235,6 @@ impl<'p> Scope<'p> {
                             .get(&(ResourceKind::Group, key))
                             .is_some_and(|it| it.get("users").is_some())
                     }),
-                _ if part.field() == Section::Groups.as_str() => {
-                    self.lists(ResourceKind::Group) || self.complete.contains(&ResourceKind::Group)
-                }
                 _ => self.complete.contains(&ResourceKind::Rule),
             }
     }

@@ -56,7 +56,7 @@ pub(in crate::document) fn correct(
 struct Corrector<'p> {
     planner: &'p Planner,
     named: &'p BTreeSet<u64>,
-    /// The newest deletion of a user that the document's repository has agreed with, for `users` and for `nodes`.
+    /// The newest deletion of a user that the document's repository has agreed with, for each section.
     agreed: BTreeMap<ResourceKind, u64>,
     entries: Entries,
     corrections: Vec<Correction>,
@@ -233,13 +233,16 @@ impl Corrector<'_> {
             ResourceKind::Group => {
                 let group = self.planner.tenant().group_find(key);
                 let own = group.map(|it| Part::member("groups", it.id));
-                own.into_iter().chain([Part::of("groups")]).collect()
+                own.into_iter().chain([Part::Existence]).collect()
             }
             _ => vec![Part::of("policy")],
         };
         let slot = Slot::deleted_user(user);
-        let edits = parts.iter().filter_map(|it| self.last_edit(&slot, it));
-        edits.filter(|it| self.agreed.get(kind).is_none_or(|agreed| it.0 > *agreed)).collect()
+        let edits = parts.iter().filter_map(|part| {
+            let agreed = self.agreed.get(kind).filter(|_| *part == Part::Existence);
+            self.last_edit(&slot, part).filter(|it| agreed.is_none_or(|agreed| it.0 > *agreed))
+        });
+        edits.collect()
     }
 
     /// The edit that took the id of a deleted node or user out of a rule. A plan skips such an id, unless it restricts access.

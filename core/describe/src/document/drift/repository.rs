@@ -1,11 +1,10 @@
-//! Records which repositories have dropped the names of deleted users from `users` and from the owners of `nodes`.
+//! Records which repositories have dropped the names of deleted users from `users`, `groups` and the owners of `nodes`.
 //!
-//! Any repository may list users and owners, so one must not end a deletion for another. Repositories have no names, but each
+//! Any repository may list users, members and owners, so one must not end a deletion for another. Repositories have no names, but each
 //! setting is managed in only one. So a checked apply stores a few of its settings as *witnesses*, each with the newest deletion
 //! that it has agreed with. A later document that has one of those settings comes from the same repository.
 //!
-//! A single file has the witnesses of its repository too. So an agreement holds only for documents with the same `inputLabel`,
-//! or for all if the request had none.
+//! A single file has the witnesses of its repository too. So an agreement holds only for documents with the same `inputLabel`.
 //!
 //! A document that lacks the section has only weak witnesses. They count only for a document whose section has nothing but
 //! deleted names, because dropping those leaves no section in the request either.
@@ -18,8 +17,9 @@ use cvlan_core::state::ledger::Ledger;
 use cvlan_proto::v1::{self, LedgerReference};
 use serde_json::Value;
 
-/// The kinds whose entries name a user: by their key, and by their `owner`.
-pub(super) const KINDS: [ResourceKind; 2] = [ResourceKind::User, ResourceKind::Node];
+/// The kinds whose entries name a user: by their key, by their `owner`, and as a member.
+pub(super) const KINDS: [ResourceKind; 3] =
+    [ResourceKind::User, ResourceKind::Node, ResourceKind::Group];
 /// Maximum number of witnesses that an apply stores for a section. The next commit has to keep one of them.
 const WITNESSES_MAX: usize = 8;
 /// The witness for the whole policy. Most others are `KIND/KEY#FIELD`, where an empty field means an entry without settings.
@@ -52,11 +52,9 @@ impl<'d> Repository<'d> {
         });
         let counts = |record: &DriftEntry| {
             let Part::Member(field, witness) = &record.part else { return false };
-            let is_of_section = |label| {
-                *field == record_field(kind, true, label)
-                    || is_empty_without_deleted && *field == record_field(kind, false, label)
-            };
-            (is_of_section(self.label) || is_of_section("")) && self.has(witness)
+            let is_of_section = *field == self.record_field(kind, true)
+                || is_empty_without_deleted && *field == self.record_field(kind, false);
+            is_of_section && self.has(witness)
         };
         Slot::REPOSITORIES.edits(self.ledger).into_iter().filter(counts).map(|it| it.event).max()
     }
@@ -67,13 +65,18 @@ impl<'d> Repository<'d> {
         let deletions = DriftEntry::all(self.ledger).filter(is_deletion);
         let Some(newest) = deletions.map(|it| it.event).max() else { return Vec::new() };
 
-        let field = record_field(kind, has_section, self.label);
+        let field = self.record_field(kind, has_section);
         let parts = self.witnesses(kind).into_iter().map(|it| Part::member(&field, it));
         let is_recorded = |part: &Part| {
             Slot::REPOSITORIES.edits_of(self.ledger, part).iter().any(|it| it.event >= newest)
         };
         let missing = parts.filter(|it| !is_recorded(it));
         missing.map(|it| Slot::REPOSITORIES.new_reference(&it, newest)).collect()
+    }
+
+    /// The field under which the ledger has the witnesses of a section.
+    fn record_field(&self, kind: ResourceKind, has_section: bool) -> String {
+        format!("{}{}@{}", if has_section { "" } else { "no-" }, kind.as_str(), self.label)
     }
 
     fn is_deleted(&self, user: &str) -> bool {
@@ -124,11 +127,6 @@ impl<'d> Repository<'d> {
             _ => is_stated().unwrap_or(false),
         }
     }
-}
-
-/// The field under which the ledger has the witnesses of a section.
-fn record_field(kind: ResourceKind, has_section: bool, label: &str) -> String {
-    format!("{}{}@{label}", if has_section { "" } else { "no-" }, kind.as_str())
 }
 
 fn managed_fields(entry: &Value) -> impl Iterator<Item = &String> + Clone {

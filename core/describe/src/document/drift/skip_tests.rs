@@ -329,6 +329,7 @@ fn a_single_file_frees_no_name_for_its_repository() {
     let sections = [
         ("users", "ann", json!({"role": "member"})),
         ("nodes", "net/pc", json!({"owner": "ann", "tags": ["admin"]})),
+        ("groups", "dba", json!({"users": ["ann"]})),
     ];
     for (section, key, entry) in sections {
         for file in [
@@ -343,17 +344,24 @@ fn a_single_file_frees_no_name_for_its_repository() {
             let mut all = file.clone();
             all[section][key] = entry.clone();
             let all = labelled("directory", &all);
-            w.run(&all).unwrap();
+            w.run(&labelled("directory", &file)).unwrap();
             let deletion = delete_user(&w, "ann");
             let event = by_hand(&mut w, deletion);
 
             w.run(&labelled("file", &file)).unwrap();
+            w.run(&repository(file.clone())).unwrap();
             w.ok(user_create(Some(1), 3, "ann", "basic"));
             w.restart();
             assert_eq!(drift(&mut w, &all), [event], "{section} {file}");
 
-            w.run(&labelled("directory", &file)).unwrap();
-            assert_eq!(drift(&mut w, &all), NONE, "{section} {file}");
+            let mut dropped = file.clone();
+            if section == "groups" {
+                dropped[section][key] = json!({"users": []});
+            }
+            let mut all = dropped.clone();
+            all[section][key] = entry.clone();
+            w.run(&labelled("directory", &dropped)).unwrap();
+            assert_eq!(drift(&mut w, &labelled("directory", &all)), NONE, "{section} {file}");
         }
     }
 }
