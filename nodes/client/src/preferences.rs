@@ -78,7 +78,7 @@ pub struct HostPreferences {
     pub exit_lan_access: bool,
     pub docker_short_names: bool,
     pub trusted_interfaces: Vec<InterfacePattern>,
-    /// `None` means true, unless a source NAT rule of the host names the tunnel.
+    /// `None` means true only for a hotspot's clients.
     pub forward_trusted_only: Option<bool>,
     /// The oldest first.
     pub known_networks: Vec<KnownNetwork>,

@@ -6,7 +6,7 @@ start_machine router
 start_machine db
 server=$(address_of db)
 add_subnet router phone 10.42.0
-on router nft 'table ip nat { chain out { type nat hook postrouting priority 100; ip saddr 10.42.0.0/24 masquerade; }; }'
+on router nft 'table ip nat { chain out { type nat hook postrouting priority 100; ip saddr 10.42.0.0/24 ip daddr != 10.42.0.0/24 masquerade; }; }'
 eventually reaches phone "$server"
 
 upgrade

@@ -70,8 +70,7 @@ pub struct Set {
     #[arg(long, value_name = "NAMES")]
     trusted_interfaces: Option<List<InterfacePattern>>,
     /// Forward connections into the CVLAN only from containers, inbound subnets and trusted interfaces. Otherwise every
-    /// host that this machine masquerades, such as a hotspot's client, gets its access. By default this applies
-    /// unless a source NAT rule names the tunnel's interface. Needs root
+    /// host that this machine masquerades gets its access. By default, only a hotspot's clients are kept out. Needs root
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true", value_parser = BoolishValueParser::new(), hide_possible_values = true)]
     forward_trusted_only: Option<bool>,
     /// Let this local user run the commands `set`, `down`, `up` and `exit` without sudo; '' allows only root. Needs
@@ -201,7 +200,7 @@ fn text(Preferences { host, ctrl }: &Preferences) -> String {
     rows.push(("relay-transport", transport.unwrap_or_default()));
     rows.push(("strict-routes", host.strict_routes.to_string()));
     let is_limited = host.forward_trusted_only.map(|it| it.to_string());
-    let default = || "true, unless a NAT rule names the tunnel".to_owned();
+    let default = || "only for hotspots".to_owned();
     rows.push(("forward-trusted-only", is_limited.unwrap_or_else(default)));
     for known in &host.known_networks {
         let source = if known.is_trusted {

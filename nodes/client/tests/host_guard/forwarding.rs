@@ -1,4 +1,4 @@
-//! A host that the machine masquerades into the tunnel gets the machine's access only if root trusts its interface.
+//! A hotspot's client gets the machine's access only if root trusts its interface, or has a NAT rule for the tunnel.
 //!
 //! ```text
 //!  192.168.7.9, fd07::9 ── lan ── a: masquerades like NetworkManager ── tunnel ── b
@@ -8,10 +8,17 @@ use super::{has_nft, output};
 use crate::host_routes::change_settings;
 use crate::namespaces::{Netns, wait_for};
 use crate::{Daemon, Lan, connected, web_page};
-use cvlan_testkit::skip;
 
 const PEER: [&str; 2] = ["10.77.0.2", "fd77::2"];
+/// The rules of NetworkManager.
+const SHARING: &str =
+    "add rule inet shared out ip saddr 192.168.7.0/24 ip daddr != 192.168.7.0/24 masquerade
+    add rule inet shared out ip6 saddr fd07::/64 ip6 daddr != fd07::/64 masquerade";
 const ADVICE: &str = "--trusted-interfaces 'lan'";
+
+fn set_nat_rules(machine: &Netns, rules: &str) {
+    output(machine, &format!("nft 'flush chain inet shared out; {rules}'"));
+}
 
 fn start_hotspot(machine: &Netns) -> Lan<'_> {
     let lan = Lan::new(machine);
@@ -22,9 +29,9 @@ fn start_hotspot(machine: &Netns) -> Lan<'_> {
     output(
         machine,
         "sysctl -w net.ipv4.ip_forward=1 net.ipv6.conf.all.forwarding=1
-        nft 'table inet shared { chain out { type nat hook postrouting priority 100
-          ip saddr 192.168.7.0/24 masquerade; ip6 saddr fd07::/64 masquerade; }; }'",
+        nft 'table inet shared { chain out { type nat hook postrouting priority 100; }; }'",
     );
+    set_nat_rules(machine, SHARING);
     for gateway in ["192.168.7.1", "fd07::1"] {
         lan.there.wait_until_reachable(gateway);
     }
@@ -33,7 +40,7 @@ fn start_hotspot(machine: &Netns) -> Lan<'_> {
 
 /// Waits until the guard has read the hotspot's rules.
 fn wait_for_limit(machine: &Netns) {
-    wait_for("the limit", || !output(machine, "nft list ruleset").contains("0.0.0.0/0 accept"));
+    wait_for("the limit", || output(machine, "nft list ruleset").contains("@not_forwarded"));
 }
 
 fn wait_for_access(lan: &Lan<'_>, has_access: bool) {
@@ -72,10 +79,7 @@ fn a_nat_rule_that_names_the_tunnel_makes_a_gateway_unless_root_limits_it() {
     let add_rule = || output(&a.netns, "nft add rule inet shared out oifname cvlan0 masquerade");
     add_rule();
     wait_for_access(&lan, true);
-    output(
-        &a.netns,
-        "nft 'flush chain inet shared out; add rule inet shared out iifname lan masquerade'",
-    );
+    set_nat_rules(&a.netns, SHARING);
     wait_for_access(&lan, false);
 
     daemon_a.terminate();
@@ -87,37 +91,24 @@ fn a_nat_rule_that_names_the_tunnel_makes_a_gateway_unless_root_limits_it() {
 }
 
 #[test]
-fn a_nat_rule_may_name_a_destination_the_machines_address_or_the_index_of_the_tunnel() {
-    let Some((a, _b, _daemon_a, _daemon_b)) = connected().filter(|_| has_nft()) else { return };
-    let lan = start_hotspot(&a.netns);
-    let set_rule = |rule: &str| {
-        let first = "flush chain inet shared out; add rule inet shared out iifname lan masquerade";
-        output(&a.netns, &format!("nft '{first}; insert rule inet shared out {rule}'"));
-    };
-    for rule in ["oif cvlan0 masquerade", "meta nfproto ipv4 snat ip to 10.77.0.1"] {
-        set_rule(rule);
-        wait_for_access(&lan, true);
-        set_rule("ip saddr 10.77.0.0/24 masquerade");
-        wait_for_access(&lan, false);
-    }
-
-    set_rule("ip daddr 10.77.0.0/24 masquerade");
-    wait_for("the named destination", || lan.there.pings(PEER[0]));
-    assert!(!lan.there.pings(PEER[1]));
-}
-
-#[test]
-fn a_gateway_with_iptables_legacy_forwards_until_root_limits_it() {
+fn roots_own_nat_rule_makes_a_gateway_until_root_limits_it() {
     let Some((a, _b, daemon_a, _daemon_b)) = connected().filter(|_| has_nft()) else { return };
     let lan = start_hotspot(&a.netns);
-    output(&a.netns, "nft delete table inet shared");
-    let rule = "-w -t nat -A POSTROUTING -o cvlan0 -j MASQUERADE";
-    let added = output(&a.netns, &format!("iptables-legacy {rule} && echo added || true"));
-    if !added.contains("added") {
-        return skip("this host has no NAT with iptables-legacy");
+    for rules in [
+        format!("{SHARING}; add rule inet shared out oif cvlan0 masquerade"),
+        format!("{SHARING}; add rule inet shared out ip daddr 10.77.0.0/24 masquerade"),
+        "add rule inet shared out iifname lan masquerade".to_owned(),
+    ] {
+        set_nat_rules(&a.netns, SHARING);
+        wait_for_access(&lan, false);
+        set_nat_rules(&a.netns, &rules);
+        wait_for_access(&lan, true);
     }
+    wait_for("the warning", || {
+        output(&lan.there, "ping -c 2 -i 0.1 10.77.0.2");
+        warns(&daemon_a, "--forward-trusted-only")
+    });
 
-    wait_for("the access", || lan.there.pings(PEER[0]));
     change_settings(&daemon_a, r#"{"forward_trusted_only": true}"#);
     wait_for_access(&lan, false);
 }

@@ -1,5 +1,5 @@
 //! Drops private packets that bypass the tunnel. Linux accepts a packet for any of its addresses on any interface
-//! (RFC 1122, section 3.3.4.2), whereas access rules apply only inside the tunnel. It also keeps untrusted hosts from
+//! (RFC 1122, section 3.3.4.2), whereas access rules apply only inside the tunnel. It also keeps a hotspot's clients from
 //! being forwarded into the tunnel.
 //!
 //! The rules never match the machine's own addresses on a physical network, so they cannot lock an administrator out.
@@ -88,7 +88,7 @@ impl<T: Tunnel> Daemon<T> {
             ifname: self.ifname.clone(),
             table_watch: TableWatch::new(table.name()),
             ruleset_watch: TableWatch::of_all_tables(),
-            source_nat: SourceNat::read().await,
+            source_nat: SourceNat::default(),
             nat_read_after: Instant::now(),
             table,
             network: Watch::with_routes(),
@@ -101,6 +101,7 @@ impl<T: Tunnel> Daemon<T> {
             script: String::new(),
             listing: String::new(),
         };
+        guard.read_source_nat().await;
         guard.reconcile().await;
         guard
     }
@@ -204,7 +205,7 @@ impl HostGuard {
 
     async fn read_source_nat(&mut self) {
         let started = Instant::now();
-        self.source_nat = SourceNat::read().await;
+        self.source_nat.read().await;
         self.nat_read_after = started + started.elapsed() * NAT_READ_PAUSE_FACTOR;
     }
 

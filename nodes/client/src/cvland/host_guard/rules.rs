@@ -46,7 +46,7 @@ pub(super) struct GuardedState {
     pub dns_address: Option<IpAddr>,
     /// The interfaces that the administrator exempts.
     pub trusted: Vec<InterfacePattern>,
-    /// By default, the host's NAT rules decide: see [`SourceNat::intended_destinations`].
+    /// By default, it applies only to [`SourceNat::shared_networks`].
     pub forward_trusted_only: Option<bool>,
     /// The machine is a subnet router or an exit node.
     pub is_router: bool,
@@ -167,20 +167,19 @@ flush set inet {table} {NOT_FORWARDED}
         let requests =
             if self.is_tracking { "ct direction original ct status & dnat == 0" } else { "" };
         let record = |set| format!("update @{set} {{ iifname }}");
-        let intended = match self.state.forward_trusted_only {
-            Some(true) => Vec::new(),
-            Some(false) => SourceNat::anywhere(),
-            None => self.source_nat.intended_destinations(self.ifname, &self.state.addresses),
+        let shared = self.source_nat.shared_networks(self.ifname, &self.state.replies.ranges);
+        let sources = match self.state.forward_trusted_only {
+            Some(true) => vec![String::new()],
+            Some(false) => Vec::new(),
+            None => shared.iter().map(|it| format!("{} saddr {it}", family(it.addr()))).collect(),
         };
-        for prefix in intended {
-            let to = format!("{} daddr {prefix}", family(prefix.addr()));
-            let recorded = format!("{to} {requests} ct status snat {}", record(FORWARDED));
-            rules.extend(self.is_tracking.then_some(recorded));
-            rules.push(format!("{to} accept"));
+        for source in sources {
+            // A full set ends its rule, so the drop has its own.
+            rules.push(format!("{source} {requests} {}", record(NOT_FORWARDED)));
+            rules.push(format!("{source} {requests} counter drop"));
         }
-        // A full set ends its rule, so the drop has its own.
-        rules.push(format!("{requests} {}", record(NOT_FORWARDED)));
-        rules.push(format!("{requests} counter drop"));
+        let recorded = format!("{requests} ct status snat {}", record(FORWARDED));
+        rules.extend(self.is_tracking.then_some(recorded));
         rules
     }
 

@@ -1,87 +1,58 @@
-//! Reads the source NAT rules of other programs, and finds those that an administrator has meant for the tunnel.
+//! Finds the networks with which the host shares its internet connection, as NetworkManager does for a hotspot.
 
 use super::nft::{chain_mentions_cvlan, run, without_own_tables};
-use ipnet::{IpNet, Ipv4Net, Ipv6Net};
-use std::collections::BTreeSet;
-use std::net::IpAddr;
+use ipnet::IpNet;
 
+/// The source NAT rules of other programs.
 #[derive(Default)]
-pub struct SourceNat {
-    /// These apply source NAT, or lead to a chain that does, as those for the zones of firewalld and OpenWrt.
-    rules: Vec<String>,
-    /// nftables has no chain for source NAT. Any such rule is then in `iptables-legacy`, which only root can read.
-    is_absent: bool,
-}
+pub struct SourceNat(Vec<String>);
 
 impl SourceNat {
-    /// Every destination.
-    pub fn anywhere() -> Vec<IpNet> {
-        vec![Ipv4Net::default().into(), Ipv6Net::default().into()]
-    }
-
-    /// After a failure, no rule is meant for the tunnel.
-    pub async fn read() -> Self {
-        let ruleset = run(&["-s", "-t", "list", "ruleset"], "").await;
-        ruleset.map(|it| Self::parse(&without_own_tables(&it))).unwrap_or_default()
+    /// If a listing fails, the rules that were read last stay.
+    pub async fn read(&mut self) {
+        let mut ruleset = String::new();
+        // In one listing, `nft` 1.0.6 omits the targets of iptables for the second family.
+        for family in ["ip", "ip6", "inet"] {
+            let Ok(text) = run(&["-s", "-t", "list", "ruleset", family], "").await else { return };
+            ruleset += &text;
+        }
+        *self = Self::parse(&without_own_tables(&ruleset));
     }
 
     fn parse(ruleset: &str) -> Self {
-        let is_absent = !ruleset.contains("type nat hook postrouting");
-        let mut chains = BTreeSet::new();
-        // Each pass follows one more jump.
-        loop {
-            let known = chains.len();
-            let mut chain = "";
-            let mut rules = Vec::new();
-            for rule in ruleset.lines().filter_map(|it| it.trim().split(" comment ").next()) {
-                let target = operand(rule, "jump").or_else(|| operand(rule, "goto"));
-                if rule.starts_with("chain ") {
-                    chain = operand(rule, "chain").unwrap_or_default();
-                } else if target.map_or_else(|| translates(rule), |it| chains.contains(it)) {
-                    chains.insert(chain);
-                    rules.push(rule.to_owned());
-                }
-            }
-            if chains.len() == known {
-                return Self { rules, is_absent };
-            }
-        }
+        let rules = ruleset.lines().filter_map(|it| it.split(" comment ").next());
+        let is_nat = |rule: &&str| has_target(rule, "masquerade") || has_target(rule, "snat");
+        Self(rules.filter(is_nat).map(|it| format!(" {}", it.trim())).collect())
     }
 
-    /// Where other hosts are meant to connect through the device, which has these addresses. A rule states that by naming the
-    /// device, one of its addresses as the new source, or a destination.
-    pub fn intended_destinations(&self, ifname: &str, own: &[IpAddr]) -> Vec<IpNet> {
-        let mut destinations = if self.is_absent { Self::anywhere() } else { Vec::new() };
-        for rule in &self.rules {
-            let devices = operand(rule, "oifname").or_else(|| operand(rule, "oif"));
-            let is_own = prefixes(rule, "to").any(|it| own.contains(&it.addr()));
-            if is_own || devices.is_some_and(|it| chain_mentions_cvlan(it, ifname, &[])) {
-                return Self::anywhere();
-            }
-            if devices.is_none_or(|it| it == "!=") {
-                destinations.extend(prefixes(rule, "daddr"));
-            }
+    /// The networks that a rule masquerades to everywhere but themselves. There are none if any rule names the CVLAN as its
+    /// device, destination or new source, because the administrator then means the host to be a gateway.
+    pub fn shared_networks(&self, ifname: &str, ranges: &[IpNet]) -> Vec<IpNet> {
+        let names_cvlan = |rule: &String| {
+            let operands = ["oifname", "oif", "daddr", "to"].map(|it| operand(rule, it));
+            operands.into_iter().flatten().any(|it| chain_mentions_cvlan(it, ifname, ranges))
+        };
+        if self.0.iter().any(names_cvlan) {
+            return Vec::new();
         }
-        IpNet::aggregate(&destinations)
+        let shared = self.0.iter().filter(|it| has_target(it, "masquerade")).filter_map(|rule| {
+            let source = operand(rule, "saddr")?;
+            (operand(rule, "daddr !=")? == source).then(|| source.parse().ok())?
+        });
+        shared.collect()
     }
 }
 
-/// A rule of iptables may be listed as `xt target "MASQUERADE"`.
-fn translates(rule: &str) -> bool {
-    let is_nat = |word: &str| ["masquerade", "snat"].iter().any(|it| word.eq_ignore_ascii_case(it));
-    rule.split([' ', '"']).any(is_nat)
+/// A rule of iptables may be listed as `xt target "MASQUERADE"`. `ct status snat` is no target.
+fn has_target(rule: &str, target: &str) -> bool {
+    let rule = rule.replace("status snat", "");
+    rule.split([' ', '\t', '"']).any(|word| word.eq_ignore_ascii_case(target))
 }
 
 /// The word or the set after a keyword. It is `!=` for a negation.
 fn operand<'r>(rule: &'r str, keyword: &str) -> Option<&'r str> {
-    let rest = rule.strip_prefix(&format!("{keyword} "));
-    let rest = rest.or_else(|| Some(rule.split_once(&format!(" {keyword} "))?.1))?;
+    let (_, rest) = rule.split_once(&format!(" {keyword} "))?;
     rest.split(if rest.starts_with('{') { '}' } else { ' ' }).next()
-}
-
-fn prefixes<'r>(rule: &'r str, keyword: &str) -> impl Iterator<Item = IpNet> + 'r {
-    let words = operand(rule, keyword).unwrap_or_default().split([' ', ',']);
-    words.filter_map(|it| it.parse().or_else(|_| it.parse::<IpAddr>().map(IpNet::from)).ok())
 }
 
 #[cfg(test)]

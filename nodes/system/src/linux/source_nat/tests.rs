@@ -1,50 +1,51 @@
-//! Which rules are meant for the tunnel, as `nft` lists them.
+//! Rules as `nft` lists them.
 
 use super::SourceNat;
 
-const ANYWHERE: &str = "[0.0.0.0/0, ::/0]";
-const NOWHERE: &str = "[]";
-/// Two zones of firewalld. Only the second masquerades.
-const ZONES: &str = "\tchain nat_POST_trusted {\n\t\tjump nat_POST_trusted_allow\n\t}
-\tchain nat_POST_vpn {\n\t\tjump nat_POST_vpn_allow\n\t}
-\tchain nat_POST_vpn_allow {\n\t\toifname != \"lo\" masquerade\n\t}";
+const HOTSPOT: &str = "ip saddr 10.42.0.0/24 ip daddr != 10.42.0.0/24 masquerade";
 
-fn destinations(nat: &SourceNat) -> String {
-    let own = ["10.77.0.1", "fd77::1"].map(|it| it.parse().unwrap());
-    format!("{:?}", nat.intended_destinations("cvlan0", &own))
+fn has_shared_network(rules: &str) -> bool {
+    let ranges = ["10.77.0.1/24", "fd77::1/64"].map(|it| it.parse().unwrap());
+    let shared = SourceNat::parse(rules).shared_networks("cvlan0", &ranges);
+    assert!(shared.iter().all(|it| it.to_string() == "10.42.0.0/24"), "{shared:?}");
+    !shared.is_empty()
 }
 
 #[test]
-fn a_rule_counts_if_it_names_the_device_its_address_or_a_destination() {
+fn only_the_rule_of_internet_sharing_marks_a_network() {
     for (rule, expected) in [
-        (r#"oifname "cvlan0" counter masquerade"#, ANYWHERE),
-        (r#"ip saddr 10.8.0.0/24 oif "cvlan0" snat to 10.77.0.9"#, ANYWHERE),
-        (r#"oifname { "eth0", "cvlan0" } masquerade"#, ANYWHERE),
-        (r#"oifname "cvlan*" counter xt target "MASQUERADE""#, ANYWHERE),
-        (r#"oifname "cvlan0" goto nat_POST_vpn"#, ANYWHERE),
-        ("ip saddr 10.8.0.0/24 counter snat to 10.77.0.1", ANYWHERE),
-        ("meta nfproto ipv6 snat ip6 to fd77::1", ANYWHERE),
-        ("ip daddr 10.77.0.0/24 counter masquerade", "[10.77.0.0/24]"),
-        ("ip6 daddr { fd77::2, fd99::/64 } masquerade", "[fd77::2/128, fd99::/64]"),
-        ("ip saddr 10.8.0.0/24 snat to 192.0.2.1", NOWHERE),
-        ("ip saddr 10.77.0.0/24 masquerade", NOWHERE),
-        ("ip daddr 10.77.0.2 dnat to 10.77.0.1", NOWHERE),
-        (r#"oifname "eth0" ip daddr 10.0.0.0/8 masquerade"#, NOWHERE),
-        (r#"oifname "cvlan0" goto nat_POST_trusted"#, NOWHERE),
-        ("ip saddr 10.42.0.0/24 ip daddr != 10.42.0.0/24 masquerade", NOWHERE),
-        ("ip daddr != { 10.77.0.0/24, 10.42.0.0/24 } masquerade", NOWHERE),
-        (r#"oifname != "cvlan0" masquerade"#, NOWHERE),
-        (r#"iifname "cvlan0" oifname "eth0" masquerade"#, NOWHERE),
-        (r#"oifname "eth0" iifname "cvlan0" masquerade"#, NOWHERE),
-        (r#"oifname "cvlan0" accept comment "no masquerade""#, NOWHERE),
+        (HOTSPOT, true),
+        (r#"ip saddr 10.42.0.0/24 ip daddr != 10.42.0.0/24 counter xt target "MASQUERADE""#, true),
+        (&format!(r#"{HOTSPOT} comment "nm-shared-wlan0""#), true),
+        ("ip saddr 10.42.0.0/24 ip daddr != 10.42.0.0/24 accept", false),
+        ("ip saddr 10.42.0.0/24 ip daddr != 10.0.0.0/8 masquerade", false),
+        ("ip saddr 10.42.0.0/24 masquerade", false),
+        ("meta mark 0x00000001 masquerade", false),
+        ("masquerade", false),
     ] {
-        let chain = format!("\t\ttype nat hook postrouting priority srcnat;\n\t\t{rule}\n{ZONES}");
-        assert_eq!(destinations(&SourceNat::parse(&chain)), expected, "{rule}");
+        assert_eq!(has_shared_network(&format!("\t\t{rule}")), expected, "{rule}");
     }
 }
 
 #[test]
-fn the_rules_of_iptables_legacy_count_but_a_failed_listing_does_not() {
-    assert_eq!(destinations(&SourceNat::parse("table inet filter {\n}")), ANYWHERE);
-    assert_eq!(destinations(&SourceNat::default()), NOWHERE);
+fn a_nat_rule_that_names_the_cvlan_makes_a_gateway() {
+    for (rule, is_gateway) in [
+        (r#"oifname "cvlan0" counter masquerade"#, true),
+        (r#"ip saddr 10.8.0.0/24 oif "cvlan0" snat to 192.0.2.1"#, true),
+        (r#"oifname { "eth0", "cvlan0" } masquerade"#, true),
+        (r#"oifname "cvlan*" counter xt target "MASQUERADE""#, true),
+        ("meta nfproto ipv6 snat ip6 to fd77::1", true),
+        ("ip daddr 10.77.0.0/24 counter masquerade", true),
+        ("ip saddr 10.77.0.0/24 masquerade", false),
+        ("ip daddr != 10.77.0.0/24 masquerade", false),
+        ("ip daddr 0.0.0.0/0 masquerade", false),
+        ("ip daddr 10.77.0.2 dnat to 10.77.0.1", false),
+        (r#"oifname != "cvlan0" ip daddr 10.0.0.0/8 masquerade"#, false),
+        (r#"iifname "cvlan0" oifname "eth0" masquerade"#, false),
+        (r#"oifname "cvlan0" goto nat_POST_trusted"#, false),
+        (r#"oifname "cvlan0" ct status snat accept"#, false),
+        (r#"oifname "cvlan0" accept comment "no masquerade""#, false),
+    ] {
+        assert_eq!(has_shared_network(&format!("\t{HOTSPOT}\n\t{rule}")), !is_gateway, "{rule}");
+    }
 }
