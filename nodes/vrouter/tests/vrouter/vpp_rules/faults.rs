@@ -167,5 +167,7 @@ fn check_failovers(planes: [Plane; 2]) {
     streams.assert_filtered("a crash of the active VPP");
     // On a busy host, the streams keep the queues so full that every ping would time out.
     drop(streams);
-    ann.netns.wait_until_reachable("bob");
+    for to in [&bob.phone.address, "10.20.0.1", "bob"] {
+        ann.netns.wait_until_reachable(to);
+    }
 }
