@@ -1,5 +1,6 @@
 //! Plans and prunes the sections `names` and `domains`.
 
+use crate::document::entries::EntryId;
 use crate::document::export::name_key;
 use crate::document::path::{Path, Section};
 use crate::document::planner::Planner;
@@ -74,19 +75,27 @@ impl Existing {
     }
 }
 
+/// The document's records and domains that exist. `plan_names` reports the invalid entries.
+pub(super) fn listed_names(
+    planner: &Planner,
+    settings: &v1::Settings,
+) -> BTreeMap<EntryId, NameId> {
+    let existing = Existing::of(planner);
+    let find = |entry: Entry<'_>| {
+        let (cvlan, name) = existing.identify(planner, &entry).ok()?;
+        let id = (entry.path.section.kind(), entry.path.name.to_owned());
+        Some((id, planner.tenant().names.find(cvlan, entry.kind, &name)?.id))
+    };
+    entries(settings).filter_map(find).collect()
+}
+
 pub(super) fn prune_names(
     planner: &mut Planner,
     settings: &v1::Settings,
     sections: &BTreeSet<Section>,
 ) -> Result<(), Rejection> {
-    let existing = Existing::of(planner);
-    // An entry of a CVLAN that has yet to be created keeps nothing. `plan_names` reports the invalid ones.
-    let find = |entry: Entry<'_>| {
-        let (cvlan, name) = existing.identify(planner, &entry).ok()?;
-        Some(planner.tenant().names.find(cvlan, entry.kind, &name)?.id)
-    };
-    let listed: BTreeSet<NameId> = entries(settings).filter_map(find).collect();
-    for ((section, key), entry) in &existing.0 {
+    let listed = BTreeSet::from_iter(listed_names(planner, settings).into_values());
+    for ((section, key), entry) in &Existing::of(planner).0 {
         if sections.contains(section) && !listed.contains(&entry.id) {
             let delete = NameCommand::Delete { tenant: entry.tenant, id: entry.id };
             planner.run(section.entry(key), Command::Name(delete))?;

@@ -36,7 +36,7 @@ pub enum Identity {
     NewDevices,
     /// All edits that a full ledger has dropped.
     Forgotten,
-    /// No edits, but the newest deletion of a user that each repository has agreed with.
+    /// No edits, but fingerprints of documents, each with the newest deletion of a user that it has agreed with.
     Repositories,
 }
 

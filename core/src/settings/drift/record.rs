@@ -266,7 +266,7 @@ impl<'a> Recorder<'a> {
     }
 
     /// A reference without an event names a value of a creation that the files do not manage. It becomes an edit of its own.
-    /// In [`Slot::REPOSITORIES`], it replaces the repository's earlier entry.
+    /// In [`Slot::REPOSITORIES`], it stores a document's fingerprint.
     fn acknowledge(&mut self, reference: &v1::LedgerReference) {
         let key = EntryKey::from_reference(reference).filter(|it| it.kind == EntryKind::Drifted);
         let Some(key) = key else { return };
@@ -276,7 +276,8 @@ impl<'a> Recorder<'a> {
         let Some((slot, part)) = Slot::parse_subject(&key.subject) else { return };
         if slot == Slot::REPOSITORIES {
             self.remove(slot.stack(self.ledger, &part));
-            return self.insert(Entry::new(key, Seq(self.event.seq)));
+            let time_ms = time_ms(self.event);
+            return self.insert(Entry { time_ms, ..Entry::new(key, Seq(self.event.seq)) });
         }
         let resource = slot.subject(&Part::Existence);
         let creation = self.ledger.get(&EntryKind::Drifted.key(resource, &key.detail));

@@ -3,7 +3,7 @@
 //! A document agrees only about the settings that it manages, so one repository never ends the drift of another.
 
 use super::exists;
-use super::repository::{self, Repository};
+use super::repository;
 use super::reused_names::{former_slot, occupant};
 use crate::document::entries::{Entries, EntryId, entries_of, route_key};
 use crate::document::export::node_name_by_id;
@@ -63,12 +63,9 @@ pub(in crate::document) fn acknowledge(
         Vec::from_iter(unmanaged.chain([edit.entry.key.to_reference(edit.entry.seq)]))
     });
     let mut agreed = Vec::from_iter(agreed.take(AGREED_MAX));
-    let repository = Repository::new(planner, settings, &scope.listed);
-    for kind in repository::KINDS {
-        // Only a checked plan shows that the document names no deleted user.
-        if planner.fails_on_drift() && (planner.shows_users || kind == ResourceKind::Node) {
-            agreed.extend(repository.agree(kind, scope.has_section(kind)));
-        }
+    // Only a checked plan shows that the document names no deleted user.
+    if planner.fails_on_drift() {
+        agreed.extend(repository::agree(planner, settings, |kind| scope.has_section(kind)));
     }
     if agreed.is_empty()
         && planner.new_devices.is_none()
@@ -139,6 +136,13 @@ impl<'p> Scope<'p> {
             incomplete,
             predecessors,
         }
+    }
+
+    /// The entries that a report's lines may add, because an edit has created or renamed their resource.
+    pub fn new_keys(&self) -> BTreeSet<EntryId> {
+        let edits = DriftEntry::all(&self.planner.original.ledger);
+        let edits = edits.filter(|it| it.is_creation() || it.part == Part::Name);
+        edits.filter_map(|it| Some((it.slot.kind, self.key_of(&it.slot)?))).collect()
     }
 
     fn manages(&self, edit: &DriftEntry) -> bool {

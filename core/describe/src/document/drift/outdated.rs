@@ -5,7 +5,7 @@
 //! the corrected document, so that one report has all edits, and its lines need copying only once.
 
 use super::exists;
-use super::repository::{self, Repository};
+use super::repository::agreed_deletions;
 use crate::document::entries::{Entries, EntryId, entries_of, with_entries};
 use crate::document::export::{export, owner_name};
 use crate::document::nodes::names_owner;
@@ -19,7 +19,7 @@ use cvlan_core::settings::{Action, Lookup, ResourceKind};
 use cvlan_core::state::ledger::{Entry, EntryKind, Setting};
 use cvlan_proto::v1::{self, FieldChange, ResourceChange};
 use serde_json::{Value, json};
-use std::cell::LazyCell;
+use std::cell::{LazyCell, OnceCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -39,11 +39,14 @@ pub(in crate::document) fn correct(
     settings: &v1::Settings,
 ) -> Result<(Option<v1::Settings>, Vec<Correction>), Rejection> {
     let Some(named) = &planner.overwritable else { return Ok((None, Vec::new())) };
-    let entries = entries_of(settings);
-    let repository = Repository::new(planner, settings, &entries);
-    let agreed = repository::KINDS.into_iter();
-    let agreed = agreed.filter_map(|it| Some((it, repository.agreed_deletion(it)?))).collect();
-    let mut corrector = Corrector { planner, named, agreed, entries, corrections: Vec::new() };
+    let mut corrector = Corrector {
+        planner,
+        named,
+        submitted: settings,
+        agreed: OnceCell::new(),
+        entries: entries_of(settings),
+        corrections: Vec::new(),
+    };
     corrector.correct_owners(settings)?;
     corrector.correct_mirrors(settings)?;
     corrector.remove_deleted_users();
@@ -56,8 +59,9 @@ pub(in crate::document) fn correct(
 struct Corrector<'p> {
     planner: &'p Planner,
     named: &'p BTreeSet<u64>,
-    /// The newest deletion of a user that the document's repository has agreed with, for each section.
-    agreed: BTreeMap<ResourceKind, u64>,
+    submitted: &'p v1::Settings,
+    /// Only a document that names a deleted user needs [`agreed_deletions`].
+    agreed: OnceCell<BTreeMap<ResourceKind, u64>>,
     entries: Entries,
     corrections: Vec<Correction>,
 }
@@ -238,9 +242,12 @@ impl Corrector<'_> {
             _ => vec![Part::of("policy")],
         };
         let slot = Slot::deleted_user(user);
+        let is_agreed = |event| {
+            let agreed = self.agreed.get_or_init(|| agreed_deletions(self.planner, self.submitted));
+            agreed.get(kind).is_some_and(|it| *it >= event)
+        };
         let edits = parts.iter().filter_map(|part| {
-            let agreed = self.agreed.get(kind).filter(|_| *part == Part::Existence);
-            self.last_edit(&slot, part).filter(|it| agreed.is_none_or(|agreed| it.0 > *agreed))
+            self.last_edit(&slot, part).filter(|it| *part != Part::Existence || !is_agreed(it.0))
         });
         edits.collect()
     }
@@ -297,7 +304,7 @@ impl Corrector<'_> {
     }
 }
 
-fn exported_entries(planner: &Planner) -> Entries {
+pub(super) fn exported_entries(planner: &Planner) -> Entries {
     entries_of(&export(&planner.scratch.state, planner.tenant(), planner.shows_users))
 }
 

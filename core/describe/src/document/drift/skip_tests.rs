@@ -11,6 +11,7 @@ use cvlan_core::node::{IssueConfig, NodeCommand};
 use cvlan_core::route::RouteCommand;
 use cvlan_core::rules::LEVEL_12;
 use cvlan_core::settings::Intent;
+use cvlan_core::settings::drift::Slot;
 use cvlan_core::testing::fleet::{ROUTE, delete, group_of, route_via, update};
 use cvlan_core::testing::policy::rule;
 use cvlan_core::testing::{
@@ -233,7 +234,7 @@ fn a_repository_agrees_with_a_deletion_only_for_itself() {
     for [named, dropped] in [
         [json!({"users": {"ann": {"role": "member"}, "eve": {}}}), json!({"users": {"eve": {}}})],
         [
-            json!({"users": {"ann": {"role": "member"}, "bob": {}}, "groups": ops}),
+            json!({"users": {"ann": {"role": "member"}, "tom": {}}, "groups": ops}),
             json!({"users": {"eve": {}}, "groups": ops}),
         ],
         [json!({"nodes": {"net/pc": pc, "net/web": web}}), json!({"nodes": {"net/web": web}})],
@@ -364,6 +365,75 @@ fn a_single_file_frees_no_name_for_its_repository() {
             assert_eq!(drift(&mut w, &labelled("directory", &all)), NONE, "{section} {file}");
         }
     }
+}
+
+/// All requests have the same label, as with one generated file, standard input or an older `cvlanctl`.
+#[test]
+fn a_part_of_the_files_frees_no_name_for_all_of_them() {
+    let mentions = [
+        ("users", "ann", json!({"role": "member"})),
+        ("nodes", "net/pc", json!({"owner": "ann", "tags": ["admin"]})),
+        ("groups", "dba", json!({"users": ["ann"]})),
+    ];
+    let omitted = [
+        ("users", "eve", json!({})),
+        ("nodes", "net/tv", json!({})),
+        ("groups", "ops", json!({})),
+        ("cvlans", "net", json!({})),
+        ("names", "net/WIKI.example.com", json!({"to": ["192.0.2.7"]})),
+    ];
+    let with = |files: &Value, (section, key, entry): &(&str, &str, Value)| {
+        let mut files = files.clone();
+        files[section][key] = entry.clone();
+        files
+    };
+    let part = json!({
+        "users": {"bob": {"role": "basic"}},
+        "nodes": {"net/web": {"tags": []}},
+        "groups": {"other": {"users": []}},
+        "policy": {},
+    });
+    for (mention, omitted) in mentions.iter().flat_map(|a| omitted.iter().map(move |b| (a, b))) {
+        let mut w = office();
+        w.ok(user_create(Some(1), 2, "bob", "basic"));
+        w.ok(user_create(Some(1), 4, "eve", "basic"));
+        let dropped = with(&part, omitted);
+        let stale = repository(with(&dropped, mention));
+        w.run(&repository(dropped.clone())).unwrap();
+        let deletion = delete_user(&w, "ann");
+        let event = by_hand(&mut w, deletion);
+
+        w.run(&repository(part.clone())).unwrap();
+        w.ok(user_create(Some(1), 3, "ann", "basic"));
+        w.restart();
+        assert_eq!(drift(&mut w, &stale), [event], "{mention:?} {omitted:?}");
+
+        // A part that follows all of the files takes nothing back.
+        w.run(&repository(dropped)).unwrap();
+        w.run(&repository(with(&part, &("users", "awaited", json!({}))))).unwrap();
+        assert_eq!(drift(&mut w, &stale), NONE, "{mention:?} {omitted:?}");
+    }
+}
+
+#[test]
+fn the_commit_that_uses_a_name_again_may_also_add_and_remove_entries() {
+    let mut w = office();
+    w.ok(user_create(Some(1), 2, "bob", "basic"));
+    w.ok(delete_user(&w, "ann"));
+    let files = |users: Value, groups: Value| {
+        repository(json!({"users": users, "groups": groups, "policy": {}}))
+    };
+    for commit in 0..20 {
+        let users = json!({"bob": {}, format!("awaited{commit}"): {}});
+        w.run(&files(users, json!({"ops": {}}))).unwrap();
+    }
+    assert_eq!(Slot::REPOSITORIES.edits(&w.first_tenant().ledger).len(), 4);
+
+    w.now_ms += 1;
+    w.ok(user_create(Some(1), 3, "ann", "basic"));
+    w.ok(user_create(Some(1), 4, "eve", "basic"));
+    let users = json!({"ann": {"role": "member"}, "eve": {"role": "member"}, "tom": {}});
+    assert_eq!(drift(&mut w, &files(users, json!({"dba": {"users": ["ann"]}}))), NONE);
 }
 
 #[test]
