@@ -150,7 +150,7 @@ install_debian_host() {
   local root=$TOOLS/debian-host.part
   local packages=(systemd systemd-sysv dbus procps iproute2 iputils-ping nftables iptables busybox-static docker.io docker-cli
     network-manager firewalld ufw systemd-resolved polkitd wireguard-tools docker-compose haproxy binutils ca-certificates openssh-server
-    openvpn wireguard-go)
+    openvpn wireguard-go dnsmasq-base)
   deploy/tools.sh mmdebstrap
   rm -rf --one-file-system "$root"
   mmdebstrap --quiet --variant=apt --dpkgopt=force-unsafe-io --dpkgopt=path-exclude=/usr/share/{doc,man,locale}/'*' \
@@ -221,7 +221,7 @@ install_builder() {
 import_directory() { tar -C "$1" -c . | podman import -q - "$2" >/dev/null && rm -r "$1"; } # DIRECTORY IMAGE
 
 # An image from an older checkout lacks this program.
-for program in debian/usr/sbin/sshd debian-host/usr/bin/wireguard-go; do
+for program in debian/usr/sbin/sshd debian-host/usr/sbin/dnsmasq; do
   image=${program%%/*}
   [[ " $* " != *" $image "* || -e $TOOLS/$program ]] || rm -rf --one-file-system "${TOOLS:?}/$image"
 done

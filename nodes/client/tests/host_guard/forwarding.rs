@@ -8,6 +8,7 @@ use super::{has_nft, output};
 use crate::host_routes::change_settings;
 use crate::namespaces::{Netns, wait_for};
 use crate::{Daemon, Lan, connected, web_page};
+use cvlan_testkit::skip;
 
 const PEER: [&str; 2] = ["10.77.0.2", "fd77::2"];
 /// The rules of NetworkManager.
@@ -20,21 +21,26 @@ fn set_nat_rules(machine: &Netns, rules: &str) {
     output(machine, &format!("nft 'flush chain inet shared out; {rules}'"));
 }
 
-fn start_hotspot(machine: &Netns) -> Lan<'_> {
+fn start_router(machine: &Netns) -> Lan<'_> {
     let lan = Lan::new(machine);
     lan.join("192.168.7.1/24");
     lan.join("fd07::1/64");
     lan.others(&["192.168.7.9/24", "fd07::9/64"]);
     output(&lan.there, "ip route add default via 192.168.7.1; ip route add default via fd07::1");
-    output(
-        machine,
-        "sysctl -w net.ipv4.ip_forward=1 net.ipv6.conf.all.forwarding=1
-        nft 'table inet shared { chain out { type nat hook postrouting priority 100; }; }'",
-    );
-    set_nat_rules(machine, SHARING);
+    output(machine, "sysctl -w net.ipv4.ip_forward=1 net.ipv6.conf.all.forwarding=1");
     for gateway in ["192.168.7.1", "fd07::1"] {
         lan.there.wait_until_reachable(gateway);
     }
+    lan
+}
+
+fn start_hotspot(machine: &Netns) -> Lan<'_> {
+    let lan = start_router(machine);
+    output(
+        machine,
+        "nft 'table inet shared { chain out { type nat hook postrouting priority 100; }; }'",
+    );
+    set_nat_rules(machine, SHARING);
     lan
 }
 
@@ -111,6 +117,23 @@ fn roots_own_nat_rule_makes_a_gateway_until_root_limits_it() {
 
     change_settings(&daemon_a, r#"{"forward_trusted_only": true}"#);
     wait_for_access(&lan, false);
+}
+
+#[test]
+fn a_rule_of_iptables_legacy_brings_the_warning_without_another_change() {
+    let Some((a, _b, daemon_a, _daemon_b)) = connected().filter(|_| has_nft()) else { return };
+    let listing = a.netns.command("iptables-legacy").args(["-t", "nat", "-S"]).output();
+    if !listing.is_ok_and(|it| it.status.success()) {
+        return skip("it needs iptables-legacy, and its NAT table in the kernel");
+    }
+    let lan = start_router(&a.netns);
+    assert!(!lan.there.pings(PEER[0]) && !warns(&daemon_a, ""), "nothing masquerades yet");
+
+    output(&a.netns, "iptables-legacy -t nat -A POSTROUTING -j MASQUERADE");
+    wait_for("the warning", || {
+        output(&lan.there, "ping -c 2 -i 0.1 10.77.0.2");
+        warns(&daemon_a, "--forward-trusted-only")
+    });
 }
 
 #[test]

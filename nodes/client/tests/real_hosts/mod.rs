@@ -4,6 +4,7 @@
 //!   host 192.0.2.50 ── net 192.0.2.1: controller, default route, name server ── gw 192.0.2.60
 //! ```
 
+mod hotspot;
 mod kernel_wireguard;
 mod ordinary_use;
 mod other_vpns;

@@ -6,7 +6,7 @@ use crate::cvland::Daemon;
 use crate::preferences::parse_ifname;
 use cvlan_link::local::Warning;
 use cvlan_system::interfaces::Interfaces;
-use cvlan_system::packet_filter::PacketFilter;
+use cvlan_system::packet_filter::{PacketFilter, is_tracking_connections};
 use tokio::sync::watch;
 
 #[derive(Clone)]
@@ -53,7 +53,8 @@ impl DropReader {
         let (passed, dropped) =
             tokio::join!(self.read_names(FORWARDED), self.read_names(NOT_FORWARDED));
         let is_limited = self.state.borrow().forward_trusted_only;
-        let passed = passed.filter(|_| is_limited != Some(true));
+        // Without connection tracking there is no masquerading, and peers drop the packets.
+        let passed = passed.filter(|_| is_limited != Some(true) && is_tracking_connections());
         let has_passed = passed.is_some();
         let names = passed.or(dropped.filter(|_| is_limited != Some(false)))?;
         let (command, names) = (self.trust_command(&names), names.join(", "));

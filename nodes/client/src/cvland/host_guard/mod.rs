@@ -22,6 +22,7 @@ use super::forward::remove_table;
 use cvlan_base::fault::HOST_UNPROTECTED;
 use cvlan_base::net::internet::{is_internet_wide, is_private};
 use cvlan_link::local::Warning;
+use cvlan_system::changes::FileWatch;
 use cvlan_system::host_routes::RouteOrigin;
 use cvlan_system::interfaces::Interfaces;
 use cvlan_system::network_watch::{NetworkWatch, Watch};
@@ -60,6 +61,7 @@ pub struct HostGuard {
     table_watch: TableWatch,
     /// A new NAT rule ends the stateless rules, which cannot tell its replies. It may also name the tunnel.
     ruleset_watch: TableWatch,
+    hotspot_watch: FileWatch,
     source_nat: SourceNat,
     /// The rules are not read again before this time.
     nat_read_after: Instant,
@@ -88,6 +90,7 @@ impl<T: Tunnel> Daemon<T> {
             ifname: self.ifname.clone(),
             table_watch: TableWatch::new(table.name()),
             ruleset_watch: TableWatch::of_all_tables(),
+            hotspot_watch: SourceNat::watch_interfaces(),
             source_nat: SourceNat::default(),
             nat_read_after: Instant::now(),
             table,
@@ -188,7 +191,10 @@ impl HostGuard {
                 () = self.network.changed() => {}
                 () = async {
                     sleep_until(self.nat_read_after).await;
-                    self.ruleset_watch.ruleset_changed().await;
+                    tokio::select! {
+                        () = self.ruleset_watch.ruleset_changed() => {}
+                        () = self.hotspot_watch.changed() => {}
+                    }
                 } => self.read_source_nat().await,
             }
             // A firewall reload wakes several watches. Once the table is back, its own watch no longer shows the loss.
@@ -205,6 +211,9 @@ impl HostGuard {
 
     async fn read_source_nat(&mut self) {
         let started = Instant::now();
+        if self.hotspot_watch.changed().now_or_never().is_some() {
+            self.hotspot_watch = SourceNat::watch_interfaces();
+        }
         self.source_nat.read().await;
         self.nat_read_after = started + started.elapsed() * NAT_READ_PAUSE_FACTOR;
     }

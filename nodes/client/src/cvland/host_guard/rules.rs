@@ -8,7 +8,7 @@ use crate::cvland::dns::is_user_defined_bridge;
 use crate::preferences::InterfacePattern;
 use cvlan_system::dns_capture::RESPONSE_MARK;
 use cvlan_system::interfaces::Interfaces;
-use cvlan_system::packet_filter::SourceNat;
+use cvlan_system::packet_filter::{Hotspot, SourceNat};
 use cvlan_system::routing::{MARK, RouteTarget};
 use ipnet::IpNet;
 use std::collections::{BTreeMap, BTreeSet};
@@ -46,7 +46,7 @@ pub(super) struct GuardedState {
     pub dns_address: Option<IpAddr>,
     /// The interfaces that the administrator exempts.
     pub trusted: Vec<InterfacePattern>,
-    /// By default, it applies only to [`SourceNat::shared_networks`].
+    /// By default, it applies only to [`SourceNat::hotspots`].
     pub forward_trusted_only: Option<bool>,
     /// The machine is a subnet router or an exit node.
     pub is_router: bool,
@@ -167,19 +167,24 @@ flush set inet {table} {NOT_FORWARDED}
         let requests =
             if self.is_tracking { "ct direction original ct status & dnat == 0" } else { "" };
         let record = |set| format!("update @{set} {{ iifname }}");
-        let shared = self.source_nat.shared_networks(self.ifname, &self.state.replies.ranges);
+        let hotspots = self.source_nat.hotspots(self.ifname, &self.state.replies.ranges);
+        let selector = |hotspot| match hotspot {
+            Hotspot::Network(it) => Some(format!("{} saddr {it}", family(it.addr()))),
+            Hotspot::Interface(name) => quoted(&name).map(|it| format!("iifname {it}")),
+        };
         let sources = match self.state.forward_trusted_only {
             Some(true) => vec![String::new()],
             Some(false) => Vec::new(),
-            None => shared.iter().map(|it| format!("{} saddr {it}", family(it.addr()))).collect(),
+            None => hotspots.into_iter().filter_map(selector).collect(),
         };
         for source in sources {
             // A full set ends its rule, so the drop has its own.
             rules.push(format!("{source} {requests} {}", record(NOT_FORWARDED)));
             rules.push(format!("{source} {requests} counter drop"));
         }
-        let recorded = format!("{requests} ct status snat {}", record(FORWARDED));
-        rules.extend(self.is_tracking.then_some(recorded));
+        // A NAT rule of iptables-legacy starts the tracking without a notification, so the stateless rules record too.
+        let masqueraded = if self.is_tracking { "ct status snat" } else { "" };
+        rules.push(format!("{requests} {masqueraded} {}", record(FORWARDED)));
         rules
     }
 
@@ -281,7 +286,11 @@ flush set inet {table} {NOT_FORWARDED}
 }
 
 fn accept_on(selector: &str, names: impl IntoIterator<Item: AsRef<str>>) -> Vec<String> {
-    // nft has no escape for these characters.
-    let names = names.into_iter().filter(|name| !name.as_ref().contains(['"', '\\']));
-    names.map(|name| format!("{selector} \"{}\" accept", name.as_ref())).collect()
+    let names = names.into_iter().filter_map(|name| quoted(name.as_ref()));
+    names.map(|name| format!("{selector} {name} accept")).collect()
+}
+
+/// Returns `None` for a name with a character that nft cannot escape.
+fn quoted(name: &str) -> Option<String> {
+    (!name.contains(['"', '\\'])).then(|| format!("\"{name}\""))
 }

@@ -1,13 +1,15 @@
 //! Rules as `nft` lists them.
 
-use super::SourceNat;
+use super::{Hotspot, SourceNat, nat_rules, shared_interfaces};
 
 const HOTSPOT: &str = "ip saddr 10.42.0.0/24 ip daddr != 10.42.0.0/24 masquerade";
 
 fn has_shared_network(rules: &str) -> bool {
     let ranges = ["10.77.0.1/24", "fd77::1/64"].map(|it| it.parse().unwrap());
-    let shared = SourceNat::parse(rules).shared_networks("cvlan0", &ranges);
-    assert!(shared.iter().all(|it| it.to_string() == "10.42.0.0/24"), "{shared:?}");
+    let nat = SourceNat { rules: nat_rules(rules), ..SourceNat::default() };
+    let shared = nat.hotspots("cvlan0", &ranges);
+    let expected = Hotspot::Network("10.42.0.0/24".parse().unwrap());
+    assert!(shared.iter().all(|it| *it == expected), "{shared:?}");
     !shared.is_empty()
 }
 
@@ -45,7 +47,23 @@ fn a_nat_rule_that_names_the_cvlan_makes_a_gateway() {
         (r#"oifname "cvlan0" goto nat_POST_trusted"#, false),
         (r#"oifname "cvlan0" ct status snat accept"#, false),
         (r#"oifname "cvlan0" accept comment "no masquerade""#, false),
+        (r#"oifname "cvlan0" log prefix "no snat " accept"#, false),
+        (r#"oifname "cvlan0" log prefix "out " masquerade"#, true),
     ] {
         assert_eq!(has_shared_network(&format!("\t{HOTSPOT}\n\t{rule}")), !is_gateway, "{rule}");
     }
+}
+
+#[test]
+fn network_managers_dhcp_server_marks_an_interface_unless_a_rule_names_the_cvlan() {
+    let directory = tempfile::tempdir().unwrap();
+    for name in ["nm-dnsmasq-wlan0.pid", "nm-dnsmasq-eth0.conf", "dnsmasq-eth1.pid"] {
+        std::fs::write(directory.path().join(name), "1").unwrap();
+    }
+    let mut nat =
+        SourceNat { rules: Vec::new(), shared_interfaces: shared_interfaces(directory.path()) };
+    assert_eq!(nat.hotspots("cvlan0", &[]), [Hotspot::Interface("wlan0".to_owned())]);
+
+    nat.rules = nat_rules(r#"oifname "cvlan0" masquerade"#);
+    assert_eq!(nat.hotspots("cvlan0", &[]), []);
 }

@@ -1,0 +1,41 @@
+//! NetworkManager shares the host's connection, with each of its firewall backends.
+
+use super::{HOST, INTERNET_HOST, ROUTER, Site};
+
+/// Runs a command as the hotspot's client.
+const CLIENT: &str = "nsenter --net=/run/netns/phone";
+
+#[test]
+fn a_hotspots_client_reaches_the_internet_but_no_peer_in_soak() {
+    let Some(site) = Site::new() else { return };
+    let (_netns, host) = site.boot();
+    host.run(&format!(
+        "printf '[main]\\nno-auto-default=*\\n[device-ap]\\nmatch-device=interface-name:ap0\\nmanaged=1\\n' >/etc/NetworkManager/conf.d/ap.conf
+        systemctl enable --now NetworkManager
+        nmcli connection add type ethernet ifname wan con-name lan ip4 {HOST}/24 gw4 {ROUTER} ipv4.dns {ROUTER}
+        nmcli connection up lan
+        ip netns add phone; ip link add ap0 type veth peer name eth0 netns phone; {CLIENT} ip link set eth0 up
+        nmcli connection add type ethernet ifname ap0 con-name hotspot autoconnect no ipv4.method shared"
+    ));
+    let (controller, _gw) = site.enrol(&host);
+    let ping_peer = format!("{CLIENT} ping -c1 -W1 {}", controller.address("gw"));
+
+    for (backend, iptables) in [("nftables", "nft"), ("iptables", "nft"), ("iptables", "legacy")] {
+        host.run(&format!(
+            "update-alternatives --set iptables /usr/sbin/iptables-{iptables}
+            printf '[main]\\nfirewall-backend={backend}\\n' >/etc/NetworkManager/conf.d/backend.conf
+            systemctl restart NetworkManager; nm-online -q --wait-for-startup; nmcli connection up hotspot
+            {CLIENT} busybox udhcpc -q -i eth0 -s /bin/true
+            {CLIENT} sh -c 'ip address replace 10.42.0.9/24 dev eth0; ip route replace default via 10.42.0.1'"
+        ));
+        host.wait_for("nft list ruleset | grep @not_forwarded");
+        host.run(&format!("{CLIENT} ping -c1 {INTERNET_HOST}"));
+        assert!(host.try_run(&ping_peer).is_err(), "{backend}, iptables-{iptables}");
+        host.run("cvlancli status | grep \"trusted-interfaces 'ap0'\"");
+
+        host.run("cvlancli set --trusted-interfaces ap0");
+        host.wait_for(&ping_peer);
+        host.run("cvlancli set --trusted-interfaces ''; nmcli connection down hotspot");
+        host.wait_for("! nft list ruleset | grep @not_forwarded");
+    }
+}
