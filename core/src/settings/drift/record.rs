@@ -22,6 +22,8 @@ use std::sync::Arc;
 
 /// Maximum number of edits of one setting. The oldest and the newest ones stay.
 const STACK_MAX: usize = 32;
+/// Maximum number of entries in [`Slot::REPOSITORIES`]. The newest stay.
+const FINGERPRINTS_MAX: usize = 32;
 /// No file writes these fields.
 const UNWRITTEN: [&str; 5] = ["cvlan", "awaitsApproval", "replacedByToken", "source", "approved"];
 
@@ -276,6 +278,10 @@ impl<'a> Recorder<'a> {
         let Some((slot, part)) = Slot::parse_subject(&key.subject) else { return };
         if slot == Slot::REPOSITORIES {
             self.remove(slot.stack(self.ledger, &part));
+            let mut stored = Vec::from_iter(slot.entries(self.ledger).cloned());
+            stored.sort_by_key(|it| it.seq);
+            stored.truncate(stored.len().saturating_sub(FINGERPRINTS_MAX - 1));
+            self.remove(stored);
             let time_ms = time_ms(self.event);
             return self.insert(Entry { time_ms, ..Entry::new(key, Seq(self.event.seq)) });
         }
@@ -304,8 +310,8 @@ impl<'a> Recorder<'a> {
     }
 
     /// A file may name a user in several places, and each place may belong to another repository. So the user's name gets an
-    /// edit for the policy, and for each of its groups. Any repository may list users, owners and new members, so the edit
-    /// of the user's existence never ends. Each repository agrees with it in [`Slot::REPOSITORIES`].
+    /// edit for each of its groups. Any repository may name the user elsewhere, so the edit of the user's existence never
+    /// ends. Each repository agrees with it in [`Slot::REPOSITORIES`].
     fn depart(&mut self, old: &Version, Departure { groups, is_new }: &Departure) {
         let is_user = old.slot.kind == ResourceKind::User;
         // No revert restores a user.
@@ -327,7 +333,7 @@ impl<'a> Recorder<'a> {
         if is_user {
             let slot = Slot::deleted_user(old.fields.text(Part::Name.field()));
             let groups = groups.iter().map(|it| Part::member("groups", it.id));
-            for part in groups.chain([Part::Existence, Part::of("policy")]) {
+            for part in groups.chain([Part::Existence]) {
                 self.push(&slot, &part, vec![old.id.clone()]);
             }
         }

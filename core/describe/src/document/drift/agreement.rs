@@ -229,18 +229,13 @@ impl<'p> Scope<'p> {
     /// Only a checked plan shows that the document does not name the deleted user: see `outdated.rs`.
     fn manages_deletion(&self, part: &Part) -> bool {
         let planner = self.planner;
+        let Part::Member(_, group) = part else { return false };
+        let lists_users = |key| {
+            self.listed.get(&(ResourceKind::Group, key)).is_some_and(|it| it.get("users").is_some())
+        };
         planner.fails_on_drift()
             && planner.shows_users
-            && match part {
-                Part::Existence => false,
-                Part::Member(_, group) => key_by_id(planner.tenant(), ResourceKind::Group, group)
-                    .is_none_or(|key| {
-                        self.listed
-                            .get(&(ResourceKind::Group, key))
-                            .is_some_and(|it| it.get("users").is_some())
-                    }),
-                _ => self.complete.contains(&ResourceKind::Rule),
-            }
+            && key_by_id(planner.tenant(), ResourceKind::Group, group).is_none_or(lists_users)
     }
 
     /// The tags, members and description of a created node or group that its entry omits.

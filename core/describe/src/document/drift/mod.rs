@@ -132,7 +132,8 @@ pub(super) fn check(
     });
     if let Some((event, name)) = deletion {
         rejection.detail += &format!(
-            "; event {event} deleted user {name}, so overwriting it gives that user's entries to the next user with the name"
+            "; event {event} deleted user {name}, so overwriting it gives that user's entries to the next user with the name. \
+             An apply frees the name too, if it lacks nothing else that these files list"
         );
     }
     if let Some(edit) = forgotten.iter().find(|it| !is_named(it)) {

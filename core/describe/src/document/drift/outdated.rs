@@ -5,7 +5,7 @@
 //! the corrected document, so that one report has all edits, and its lines need copying only once.
 
 use super::exists;
-use super::repository::agreed_deletions;
+use super::repository::{Agreement, user_of};
 use crate::document::entries::{Entries, EntryId, entries_of, with_entries};
 use crate::document::export::{export, owner_name};
 use crate::document::nodes::names_owner;
@@ -43,7 +43,7 @@ pub(in crate::document) fn correct(
         planner,
         named,
         submitted: settings,
-        agreed: OnceCell::new(),
+        agreements: OnceCell::new(),
         entries: entries_of(settings),
         corrections: Vec::new(),
     };
@@ -60,8 +60,8 @@ struct Corrector<'p> {
     planner: &'p Planner,
     named: &'p BTreeSet<u64>,
     submitted: &'p v1::Settings,
-    /// Only a document that names a deleted user needs [`agreed_deletions`].
-    agreed: OnceCell<BTreeMap<ResourceKind, u64>>,
+    /// Only a document that names a deleted user needs them.
+    agreements: OnceCell<Vec<Agreement>>,
     entries: Entries,
     corrections: Vec<Correction>,
 }
@@ -160,8 +160,8 @@ impl Corrector<'_> {
         let mut nodes = BTreeMap::new();
         for (id, entry) in self.entries.clone() {
             let owner = entry.get("owner").and_then(Value::as_str);
-            let user = if id.0 == ResourceKind::User { Some(&*id.1) } else { owner };
-            let Some(cause) = user.and_then(|it| self.deletion(it, &id)) else { continue };
+            let cause = user_of(&id, &entry).and_then(|it| self.deletion(it, &id));
+            let Some(cause) = cause else { continue };
             let current = exported.get(&id);
             if owner.is_some() && current.is_some_and(|it| it.get("owner").is_none()) {
                 self.set_field(&id, "owner", None, &cause);
@@ -233,18 +233,17 @@ impl Corrector<'_> {
             ResourceKind::Node => vec![Part::Existence],
             // The plan is refused with the same error for every name.
             _ if !self.planner.shows_users => Vec::new(),
-            ResourceKind::User => vec![Part::Existence],
             ResourceKind::Group => {
                 let group = self.planner.tenant().group_find(key);
                 let own = group.map(|it| Part::member("groups", it.id));
                 own.into_iter().chain([Part::Existence]).collect()
             }
-            _ => vec![Part::of("policy")],
+            _ => vec![Part::Existence],
         };
         let slot = Slot::deleted_user(user);
         let is_agreed = |event| {
-            let agreed = self.agreed.get_or_init(|| agreed_deletions(self.planner, self.submitted));
-            agreed.get(kind).is_some_and(|it| *it >= event)
+            let all = self.agreements.get_or_init(|| Agreement::all(self.planner, self.submitted));
+            all.iter().any(|it| it.frees(user, event, *kind))
         };
         let edits = parts.iter().filter_map(|part| {
             self.last_edit(&slot, part).filter(|it| *part != Part::Existence || !is_agreed(it.0))
@@ -304,7 +303,7 @@ impl Corrector<'_> {
     }
 }
 
-pub(super) fn exported_entries(planner: &Planner) -> Entries {
+fn exported_entries(planner: &Planner) -> Entries {
     entries_of(&export(&planner.scratch.state, planner.tenant(), planner.shows_users))
 }
 

@@ -1,34 +1,33 @@
-//! Decides whether a document's repository has dropped the names of deleted users from `users`, `groups` and the owners of `nodes`.
+//! Decides whether a document's repository has dropped a deleted user's name from its users, nodes, groups or policy.
 //!
 //! After a deletion, each checked apply stores a *fingerprint* of its document, with the newest deletion. That apply has shown
 //! that its document names no deleted user. It speaks for a later document only if it had all of the same repository:
 //!
 //! - Both have the same `inputLabel`.
 //! - The later document has one of its *witnesses*. Those are a few settings, and each setting is managed in only one repository.
-//! - The later document lists no resource that it left out, other than new ones and those of deleted users.
+//! - The later document lists no resource that it left out, other than new ones and that user's own.
 //!
 //! A document that lacks a section has only weak witnesses for it. They count only for a document whose section has nothing but
 //! deleted names, because dropping those leaves no section in the request either.
 
 use super::agreement::Scope;
-use super::outdated::exported_entries;
 use crate::document::dns::listed_names;
 use crate::document::entries::{Entries, EntryId, entries_of};
+use crate::document::export::export;
 use crate::document::planner::Planner;
 use cvlan_core::settings::ResourceKind;
 use cvlan_core::settings::drift::{DriftEntry, Identity, Part, Slot};
 use cvlan_proto::v1::{self, LedgerReference};
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fmt;
 
-/// The kinds whose entries name a user: by their key, by their `owner`, and as a member.
-const KINDS: [ResourceKind; 3] = [ResourceKind::User, ResourceKind::Node, ResourceKind::Group];
+/// The sections that name users.
+const SECTIONS: [ResourceKind; 4] =
+    [ResourceKind::User, ResourceKind::Node, ResourceKind::Group, ResourceKind::Policy];
 /// Maximum number of witnesses that an apply stores for a section. The next commit has to keep one of them.
 const WITNESSES_MAX: usize = 8;
-/// Maximum number of fingerprints of one repository. The older ones stay, because the newest may have only a part of it.
-const FINGERPRINTS_MAX: usize = 4;
 /// The witness for the whole policy. Most others are `KIND/KEY#FIELD`, where an empty field means an entry without settings.
 const POLICY: &str = "policy";
 /// The witness of a document without any entry. Every document has it.
@@ -56,69 +55,83 @@ fn hash(text: &str) -> u32 {
     Sha256::digest(text).first_chunk().map_or(0, |it| u32::from_be_bytes(*it))
 }
 
+/// The lowest bit keeps the many entries from passing for witnesses.
 fn entry_hash((kind, key): &EntryId) -> u32 {
-    hash(&format!("{}/{key}", kind.as_str()))
+    hash(&format!("{}/{key}", kind.as_str())) & !1
 }
 
 fn witness_hash(section: ResourceKind, has_section: bool, witness: &str) -> u32 {
-    hash(&format!("{}{} {witness}", if has_section { "" } else { "no-" }, section.as_str()))
+    hash(&format!("{}{} {witness}", if has_section { "" } else { "no-" }, section.as_str())) | 1
 }
 
 fn witness_of((kind, key): &EntryId, field: &str) -> String {
     format!("{}/{key}#{field}", kind.as_str())
 }
 
-/// The event of the newest deletion that the document's repository has agreed with, for each section.
-pub(super) fn agreed_deletions(
-    planner: &Planner,
-    settings: &v1::Settings,
-) -> BTreeMap<ResourceKind, u64> {
-    let document = Document::new(planner, settings);
-    let resources = document.resources();
-    let mut records = fingerprints(planner);
-    records.retain(|(record, fingerprint)| {
-        let is_new = |created_ms: u64| created_ms > record.entry.time_ms;
-        resources.iter().all(|(it, created_ms)| fingerprint.0.contains(it) || is_new(*created_ms))
-    });
-    let newest = |kind| {
-        let stated = document.stated_witnesses(kind);
-        let own = records.iter().filter(|(_, it)| !it.0.is_disjoint(&stated));
-        Some((kind, own.map(|(it, _)| it.event).max()?))
-    };
-    KINDS.into_iter().filter_map(newest).collect()
+/// The user whom an entry describes, or who owns its node.
+pub(super) fn user_of<'e>((kind, key): &'e EntryId, entry: &'e Value) -> Option<&'e str> {
+    if *kind == ResourceKind::User { Some(key) } else { entry.get("owner").and_then(Value::as_str) }
 }
 
-/// The references that record a checked document's agreement with every deletion so far. There are none if the ledger has it already.
+/// An earlier apply, compared with the planned document.
+pub(super) struct Agreement {
+    /// The event of the newest deletion before it.
+    deletion: u64,
+    /// The sections for which the document has one of its witnesses.
+    sections: Vec<ResourceKind>,
+    /// The user of each resource that it left out.
+    left_out: BTreeSet<Option<String>>,
+}
+
+impl Agreement {
+    pub fn all(planner: &Planner, settings: &v1::Settings) -> Vec<Self> {
+        let document = Document::new(planner, settings);
+        let resources = document.resources();
+        let stated = SECTIONS.map(|it| (it, document.stated_witnesses(it)));
+        let compare = |(record, Fingerprint(hashes)): (DriftEntry, Fingerprint)| {
+            let sections = stated.iter().filter(|(_, it)| !it.is_disjoint(&hashes));
+            let older = resources.iter().filter(|it| it.created_ms <= record.entry.time_ms);
+            let left_out = older.filter(|it| !hashes.contains(&it.hash));
+            Self {
+                deletion: record.event,
+                sections: sections.map(|it| it.0).collect(),
+                left_out: left_out.map(|it| it.user.map(str::to_owned)).collect(),
+            }
+        };
+        fingerprints(planner).into_iter().map(compare).collect()
+    }
+
+    /// Returns true if an entry of this kind may use the name of the user whom the event has deleted.
+    pub fn frees(&self, user: &str, deletion: u64, kind: ResourceKind) -> bool {
+        let section = if kind.is_policy() { ResourceKind::Policy } else { kind };
+        self.deletion >= deletion
+            && self.sections.contains(&section)
+            && self.left_out.iter().all(|it| it.as_deref() == Some(user))
+    }
+}
+
+/// The reference that records a checked document's agreement with every deletion so far, unless the ledger has it already.
 pub(super) fn agree(
     planner: &Planner,
     settings: &v1::Settings,
     has_section: impl Fn(ResourceKind) -> bool,
-) -> Vec<LedgerReference> {
+) -> Option<LedgerReference> {
     let is_deletion = |it: &DriftEntry| matches!(it.slot.identity, Identity::DeletedUser(_));
     let deletions = DriftEntry::all(&planner.original.ledger).filter(is_deletion);
-    let Some(newest) = deletions.map(|it| it.event).max() else { return Vec::new() };
+    let newest = deletions.map(|it| it.event).max()?;
 
     let document = Document::new(planner, settings);
-    let mut fingerprint = Fingerprint(document.entries.keys().map(entry_hash).collect());
-    let mut witnesses = BTreeSet::new();
-    // The plan of another caller does not check the names of users.
-    for kind in KINDS.into_iter().filter(|it| planner.shows_users || *it == ResourceKind::Node) {
+    let mut hashes = BTreeSet::from_iter(document.entries.keys().map(entry_hash));
+    // For other callers, a plan checks only the owners of nodes.
+    for kind in SECTIONS.into_iter().filter(|it| planner.shows_users || *it == ResourceKind::Node) {
+        let is_strong = kind == ResourceKind::Policy || has_section(kind);
         let chosen = document.best_witnesses(kind).into_iter();
-        witnesses.extend(chosen.map(|it| witness_hash(kind, has_section(kind), &it)));
+        hashes.extend(chosen.map(|it| witness_hash(kind, is_strong, &it)));
     }
-    fingerprint.0.extend(&witnesses);
-
-    let mut earlier = fingerprints(planner);
-    let is_stored = earlier.iter().any(|(old, it)| old.event >= newest && it.0 == fingerprint.0);
-    if is_stored || witnesses.is_empty() {
-        return Vec::new();
-    }
-    earlier.retain(|(_, it)| it.0 != fingerprint.0 && !it.0.is_disjoint(&witnesses));
-    earlier.sort_by_key(|(it, _)| it.entry.seq);
-    let ended = earlier.iter().rev().skip(FINGERPRINTS_MAX - 1);
-    let ended = ended.map(|(it, _)| it.entry.key.to_reference(it.entry.seq));
-    let part = Part::member(&record_field(planner), fingerprint);
-    ended.chain([Slot::REPOSITORIES.new_reference(&part, newest)]).collect()
+    let is_stored =
+        fingerprints(planner).iter().any(|(old, it)| old.event >= newest && it.0 == hashes);
+    let part = Part::member(&record_field(planner), Fingerprint(hashes));
+    (!is_stored).then(|| Slot::REPOSITORIES.new_reference(&part, newest))
 }
 
 fn record_field(planner: &Planner) -> String {
@@ -135,6 +148,14 @@ fn fingerprints(planner: &Planner) -> Vec<(DriftEntry, Fingerprint)> {
     Slot::REPOSITORIES.edits(&planner.original.ledger).into_iter().filter_map(parse).collect()
 }
 
+/// An entry that an earlier apply of the same files would have had, unless the resource is newer than that apply.
+struct Resource<'d> {
+    hash: u32,
+    /// 0 except for users and nodes. Other resources are new only until files have agreed with their creation.
+    created_ms: u64,
+    user: Option<&'d str>,
+}
+
 struct Document<'d> {
     planner: &'d Planner,
     settings: &'d v1::Settings,
@@ -147,35 +168,52 @@ impl<'d> Document<'d> {
     }
 
     /// Returns true for the entry of a deleted user, or of that user's node.
-    fn is_of_deleted_user(&self, (kind, key): &EntryId, entry: &Value) -> bool {
-        let owner = entry.get("owner").and_then(Value::as_str);
-        let user = if *kind == ResourceKind::User { Some(key.as_str()) } else { owner };
+    fn is_of_deleted_user(&self, id: &EntryId, entry: &Value) -> bool {
         let ledger = &self.planner.original.ledger;
-        user.is_some_and(|it| !Slot::deleted_user(it).edits_of(ledger, &Part::Existence).is_empty())
+        user_of(id, entry)
+            .is_some_and(|it| !Slot::deleted_user(it).edits_of(ledger, &Part::Existence).is_empty())
     }
 
-    /// The hash of each entry that an earlier apply of the same files would have had. Users and machines appear without an edit,
-    /// so they come with their time of creation.
-    fn resources(&self) -> Vec<(u32, u64)> {
+    /// Omits the entries that the document creates, awaits or renames.
+    fn resources(&self) -> Vec<Resource<'_>> {
         let planner = self.planner;
-        let exported = exported_entries(planner);
-        let names = listed_names(planner, self.settings);
-        let created_ms = |id: &EntryId| match id.0 {
-            ResourceKind::Node => Some(planner.any_node_named(&id.1)?.created_ms),
-            ResourceKind::User => {
-                Some(planner.scratch.state.user_find(planner.tenant_id, &id.1)?.created_ms)
-            }
-            _ => (exported.contains_key(id) || names.contains_key(id)).then_some(0),
-        };
+        let state = &planner.scratch.state;
+        let mut existing = entries_of(&export(state, &planner.original, planner.shows_users));
+        // That entry has only the policy's own fields.
+        existing.retain(|id, _| id.0 != ResourceKind::Policy);
         let new_keys = Scope::new(planner, &Default::default(), self.settings).new_keys();
-        let entries = self.entries.iter().filter(|(id, _)| !new_keys.contains(id));
-        let entries = entries.filter(|(id, it)| !self.is_of_deleted_user(id, it));
-        entries.filter_map(|(id, _)| Some((entry_hash(id), created_ms(id)?))).collect()
+        // A document may spell a DNS name differently.
+        let names = listed_names(planner, self.settings);
+        let has_cvlan = |key: &str| {
+            let cvlan = key.split('/').next().unwrap_or_default();
+            existing.contains_key(&(ResourceKind::Cvlan, cvlan.to_owned()))
+        };
+        let exists = |id| existing.contains_key(id) || names.contains_key(id) && has_cvlan(&id.1);
+        let entries = self.entries.iter().filter(|(id, _)| exists(id) && !new_keys.contains(id));
+        let resources = entries.map(|(id @ (kind, key), entry)| {
+            let created_ms = match kind {
+                ResourceKind::Node => planner.any_node_named(key).map(|it| it.created_ms),
+                ResourceKind::User => {
+                    state.user_find(planner.tenant_id, key).map(|it| it.created_ms)
+                }
+                _ => None,
+            };
+            Resource {
+                hash: entry_hash(id),
+                created_ms: created_ms.unwrap_or(0),
+                user: user_of(id, entry),
+            }
+        });
+        resources.collect()
     }
 
     /// Takes the best evidence that the document has. Two repositories rarely state a setting of the same user. They may well
     /// repeat a CVLAN's settings, or list the same entry.
     fn best_witnesses(&self, section: ResourceKind) -> Vec<String> {
+        let policy = self.settings.policy.as_ref().map(|_| POLICY.to_owned());
+        if section == ResourceKind::Policy {
+            return Vec::from_iter(policy);
+        }
         // An outdated repository has the entry of a deleted user too.
         let entries = self.entries.iter().filter(|(id, it)| {
             !(id.0.is_policy() || id.0 == ResourceKind::User && self.is_of_deleted_user(id, it))
@@ -185,7 +223,6 @@ impl<'d> Document<'d> {
 
         let own =
             settings.clone().filter(|(id, _)| id.0 == section).map(|(id, it)| witness_of(id, it));
-        let policy = self.settings.policy.as_ref().map(|_| POLICY.to_owned());
         let mut found = Vec::from_iter(policy.into_iter().chain(own).take(WITNESSES_MAX));
         if found.is_empty() {
             found.extend(settings.map(|(id, it)| witness_of(id, it)).take(WITNESSES_MAX));

@@ -374,6 +374,7 @@ fn a_part_of_the_files_frees_no_name_for_all_of_them() {
         ("users", "ann", json!({"role": "member"})),
         ("nodes", "net/pc", json!({"owner": "ann", "tags": ["admin"]})),
         ("groups", "dba", json!({"users": ["ann"]})),
+        ("policy", "rules", json!([rule("r allow tcp/22 from user:ann to any")])),
     ];
     let omitted = [
         ("users", "eve", json!({})),
@@ -396,6 +397,9 @@ fn a_part_of_the_files_frees_no_name_for_all_of_them() {
     for (mention, omitted) in mentions.iter().flat_map(|a| omitted.iter().map(move |b| (a, b))) {
         let mut w = office();
         w.ok(user_create(Some(1), 2, "bob", "basic"));
+        // A name that was used again is like any other.
+        w.ok(user_create(Some(1), 5, "eve", "basic"));
+        w.ok(delete_user(&w, "eve"));
         w.ok(user_create(Some(1), 4, "eve", "basic"));
         let dropped = with(&part, omitted);
         let stale = repository(with(&dropped, mention));
@@ -416,24 +420,25 @@ fn a_part_of_the_files_frees_no_name_for_all_of_them() {
 }
 
 #[test]
-fn the_commit_that_uses_a_name_again_may_also_add_and_remove_entries() {
+fn the_commit_that_uses_a_name_again_may_also_add_remove_and_rename_entries() {
     let mut w = office();
     w.ok(user_create(Some(1), 2, "bob", "basic"));
     w.ok(delete_user(&w, "ann"));
     let files = |users: Value, groups: Value| {
         repository(json!({"users": users, "groups": groups, "policy": {}}))
     };
-    for commit in 0..20 {
+    for commit in 0..40 {
         let users = json!({"bob": {}, format!("awaited{commit}"): {}});
         w.run(&files(users, json!({"ops": {}}))).unwrap();
     }
-    assert_eq!(Slot::REPOSITORIES.edits(&w.first_tenant().ledger).len(), 4);
+    assert_eq!(Slot::REPOSITORIES.edits(&w.first_tenant().ledger).len(), 32);
 
     w.now_ms += 1;
     w.ok(user_create(Some(1), 3, "ann", "basic"));
     w.ok(user_create(Some(1), 4, "eve", "basic"));
     let users = json!({"ann": {"role": "member"}, "eve": {"role": "member"}, "tom": {}});
-    assert_eq!(drift(&mut w, &files(users, json!({"dba": {"users": ["ann"]}}))), NONE);
+    let groups = json!({"dba": {"users": ["ann"]}, "oncall": {"was": "ops"}});
+    assert_eq!(drift(&mut w, &files(users, groups)), NONE);
 }
 
 #[test]
