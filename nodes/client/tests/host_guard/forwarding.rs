@@ -7,7 +7,7 @@
 use super::{has_nft, output};
 use crate::host_routes::change_settings;
 use crate::namespaces::{Netns, wait_for};
-use crate::{Daemon, Lan, connected, web_page};
+use crate::{Daemon, Lan, connected, routed, web_page};
 use cvlan_testkit::skip;
 
 const PEER: [&str; 2] = ["10.77.0.2", "fd77::2"];
@@ -46,7 +46,9 @@ fn start_hotspot(machine: &Netns) -> Lan<'_> {
 
 /// Waits until the guard has read the hotspot's rules.
 fn wait_for_limit(machine: &Netns) {
-    wait_for("the limit", || output(machine, "nft list ruleset").contains("@not_forwarded"));
+    wait_for("the limit", || {
+        output(machine, "nft list ruleset").contains("fd07::/64 goto limited")
+    });
 }
 
 fn wait_for_access(lan: &Lan<'_>, has_access: bool) {
@@ -127,13 +129,74 @@ fn a_rule_of_iptables_legacy_brings_the_warning_without_another_change() {
         return skip("it needs iptables-legacy, and its NAT table in the kernel");
     }
     let lan = start_router(&a.netns);
-    assert!(!lan.there.pings(PEER[0]) && !warns(&daemon_a, ""), "nothing masquerades yet");
+    wait_for("the LAN is no hotspot", || {
+        output(&a.netns, "nft list set inet cvlan-host-51820 unshared").contains(r#""lan""#)
+    });
+    assert!(!lan.there.pings(PEER[0]));
+    assert!(!warns(&daemon_a, ""), "nothing masquerades yet");
 
     output(&a.netns, "iptables-legacy -t nat -A POSTROUTING -j MASQUERADE");
     wait_for("the warning", || {
         output(&lan.there, "ping -c 2 -i 0.1 10.77.0.2");
         warns(&daemon_a, "--forward-trusted-only")
     });
+}
+
+#[test]
+fn a_hotspots_client_gets_no_access_before_the_guard_has_seen_the_hotspot() {
+    let Some((a, _b, daemon_a, _daemon_b)) = connected().filter(|_| has_nft()) else { return };
+    wait_for("the guard", || output(&a.netns, "nft list ruleset").contains("hook forward"));
+    // A copy of the rules stands for a guard that has not reacted yet.
+    let rules = output(&a.netns, "nft list table inet cvlan-host-51820");
+    let copy = a.dir.path().join("rules.nft");
+    std::fs::write(&copy, rules.replace("cvlan-host-51820", "frozen")).unwrap();
+    output(&a.netns, &format!("nft -f {}", copy.display()));
+    change_settings(&daemon_a, r#"{"forward_trusted_only": false}"#);
+
+    let lan = start_hotspot(&a.netns);
+    lan.there.wait_until_reachable(PEER[1]);
+    assert!(!lan.there.pings(PEER[0]));
+    output(&a.netns, "nft delete table inet frozen");
+    wait_for_access(&lan, true);
+}
+
+#[test]
+fn a_gateways_rule_admits_only_its_own_sources() {
+    let Some((a, _b, _daemon_a, _daemon_b)) = connected().filter(|_| has_nft()) else { return };
+    let lan = start_hotspot(&a.netns);
+    for (sources, has_access) in
+        [("iifname lan", true), ("iifname wg0", false), ("", true), ("ip saddr 10.8.0.0/24", false)]
+    {
+        let rule = format!("add rule inet shared out {sources} oifname cvlan0 masquerade");
+        set_nat_rules(&a.netns, &format!("{SHARING}; {rule}"));
+        wait_for_access(&lan, has_access);
+    }
+}
+
+#[test]
+fn a_hotspot_that_is_an_inbound_subnet_keeps_its_addresses() {
+    let Some((a, b, daemon_a, daemon_b)) = connected().filter(|_| has_nft()) else { return };
+    let lan = start_hotspot(&a.netns);
+    let inbound = ["192.168.7.0/24 inbound", "fd07::/64 inbound"];
+    let peer = b.peer(daemon_b.public_key(), &["192.0.2.2:51820"]);
+    daemon_a.apply_config(routed(&a, &peer, (&[], &inbound), false));
+    wait_for("the rules", || {
+        output(&a.netns, "nft list ruleset").contains("fd07::/64 goto keep_source")
+    });
+    // The peer lacks the subnet, and would accept only masqueraded packets.
+    for address in PEER {
+        assert!(!lan.there.pings(address), "{address}");
+    }
+    assert!(!warns(&daemon_a, ""), "the guard has dropped nothing");
+
+    set_nat_rules(&a.netns, "add rule inet shared out masquerade");
+    wait_for_access(&lan, true);
+    wait_for("the warning", || {
+        output(&lan.there, "ping -c 2 -i 0.1 10.77.0.2");
+        warns(&daemon_a, "--forward-trusted-only")
+    });
+    change_settings(&daemon_a, r#"{"forward_trusted_only": true}"#);
+    wait_for_access(&lan, false);
 }
 
 #[test]
@@ -146,6 +209,11 @@ fn a_bridge_of_containers_is_forwarded_until_it_gets_a_shared_port() {
         ip addr add 192.168.7.1/24 dev br0; ip addr add fd07::1/64 dev br0 nodad",
     );
     output(&lan.there, "ip neigh flush all");
+    wait_for_access(&lan, true);
+    output(&a.netns, "ip route add 10.96.0.0/12 via 192.168.7.9");
+    wait_for("the bridge is an uplink", || {
+        !output(&a.netns, "nft list chain inet cvlan-host-51820 from_trusted").contains("br0")
+    });
     wait_for_access(&lan, true);
 
     output(&a.netns, "ip link add port link veth up master br0 type macvlan");

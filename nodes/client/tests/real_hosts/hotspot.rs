@@ -28,14 +28,15 @@ fn a_hotspots_client_reaches_the_internet_but_no_peer_in_soak() {
             {CLIENT} busybox udhcpc -q -i eth0 -s /bin/true
             {CLIENT} sh -c 'ip address replace 10.42.0.9/24 dev eth0; ip route replace default via 10.42.0.1'"
         ));
-        host.wait_for("nft list ruleset | grep @not_forwarded");
-        host.run(&format!("{CLIENT} ping -c1 {INTERNET_HOST}"));
-        assert!(host.try_run(&ping_peer).is_err(), "{backend}, iptables-{iptables}");
+        host.wait_for(&format!("{CLIENT} ping -c1 -W1 {INTERNET_HOST}"));
+        // It outlasts the time for which a new network is kept out anyway.
+        let pings = ping_peer.replace("-W1", "-i0.1 -w5");
+        assert!(host.try_run(&pings).is_err(), "{backend}, iptables-{iptables}");
         host.run("cvlancli status | grep \"trusted-interfaces 'ap0'\"");
 
         host.run("cvlancli set --trusted-interfaces ap0");
         host.wait_for(&ping_peer);
         host.run("cvlancli set --trusted-interfaces ''; nmcli connection down hotspot");
-        host.wait_for("! nft list ruleset | grep @not_forwarded");
+        host.wait_for("! nft list ruleset | grep ap0");
     }
 }

@@ -129,6 +129,11 @@ pub(super) fn is_tunnel(interface: &str) -> bool {
     kind_read(&Path::new("/sys/class/net").join(interface), false) == InterfaceKind::Tunnel
 }
 
+/// Returns true for a bridge that leads only to containers and virtual machines, even if one of them is a next hop.
+pub(super) fn is_guest_bridge(interface: &str) -> bool {
+    kind_read(&Path::new("/sys/class/net").join(interface), false) == InterfaceKind::Host
+}
+
 /// Classifies an interface by its sysfs directory. `uplink` is true if a router is reached through
 /// it.
 fn kind_read(dir: &Path, uplink: bool) -> InterfaceKind {

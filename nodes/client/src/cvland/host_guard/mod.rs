@@ -8,6 +8,7 @@
 //! They therefore lack the flag `owner`.
 
 mod dropped;
+mod forwarding;
 mod replies;
 mod rules;
 mod syntax;
@@ -22,13 +23,13 @@ use super::forward::remove_table;
 use cvlan_base::fault::HOST_UNPROTECTED;
 use cvlan_base::net::internet::{is_internet_wide, is_private};
 use cvlan_link::local::Warning;
-use cvlan_system::changes::FileWatch;
 use cvlan_system::host_routes::RouteOrigin;
 use cvlan_system::interfaces::Interfaces;
 use cvlan_system::network_watch::{NetworkWatch, Watch};
 use cvlan_system::packet_filter::{
-    FilterError, FilterTable, PacketFilter, RuleLoss, SourceNat, TableWatch, delete_connections,
-    ephemeral_ports, filter_ignores_marks, is_forwarding, is_tracking_connections,
+    FilterError, FilterTable, PacketFilter, RuleLoss, SharedLinks, SourceNat, TableWatch,
+    delete_connections, ephemeral_ports, filter_ignores_marks, is_forwarding,
+    is_tracking_connections,
 };
 use cvlan_tunnel::Tunnel;
 use futures_util::FutureExt as _;
@@ -61,7 +62,7 @@ pub struct HostGuard {
     table_watch: TableWatch,
     /// A new NAT rule ends the stateless rules, which cannot tell its replies. It may also name the tunnel.
     ruleset_watch: TableWatch,
-    hotspot_watch: FileWatch,
+    shared_links: SharedLinks,
     source_nat: SourceNat,
     /// The rules are not read again before this time.
     nat_read_after: Instant,
@@ -72,6 +73,7 @@ pub struct HostGuard {
     /// The script in force, and the kernel's listing of it.
     script: String,
     listing: String,
+    unshared_script: String,
     /// The servers whose queries from containers keep their source address.
     dns_servers: Vec<IpAddr>,
     /// Why the rules for replies are not in force.
@@ -90,7 +92,7 @@ impl<T: Tunnel> Daemon<T> {
             ifname: self.ifname.clone(),
             table_watch: TableWatch::new(table.name()),
             ruleset_watch: TableWatch::of_all_tables(),
-            hotspot_watch: SourceNat::watch_interfaces(),
+            shared_links: SharedLinks::new(&Interfaces::read().unwrap_or_default()),
             source_nat: SourceNat::default(),
             nat_read_after: Instant::now(),
             table,
@@ -103,6 +105,7 @@ impl<T: Tunnel> Daemon<T> {
             reload_reported_until: None,
             script: String::new(),
             listing: String::new(),
+            unshared_script: String::new(),
         };
         guard.read_source_nat().await;
         guard.reconcile().await;
@@ -189,12 +192,10 @@ impl HostGuard {
                     self.reload_reported_until = None;
                 }
                 () = self.network.changed() => {}
+                () = self.shared_links.changed() => {}
                 () = async {
                     sleep_until(self.nat_read_after).await;
-                    tokio::select! {
-                        () = self.ruleset_watch.ruleset_changed() => {}
-                        () = self.hotspot_watch.changed() => {}
-                    }
+                    self.ruleset_watch.ruleset_changed().await;
                 } => self.read_source_nat().await,
             }
             // A firewall reload wakes several watches. Once the table is back, its own watch no longer shows the loss.
@@ -211,9 +212,6 @@ impl HostGuard {
 
     async fn read_source_nat(&mut self) {
         let started = Instant::now();
-        if self.hotspot_watch.changed().now_or_never().is_some() {
-            self.hotspot_watch = SourceNat::watch_interfaces();
-        }
         self.source_nat.read().await;
         self.nat_read_after = started + started.elapsed() * NAT_READ_PAUSE_FACTOR;
     }
@@ -226,6 +224,8 @@ impl HostGuard {
     }
 
     fn record_loss(&mut self, loss: RuleLoss) {
+        // A saved ruleset may have restored the same rules with an outdated set.
+        self.unshared_script.clear();
         if loss == RuleLoss::Certain && !self.script.is_empty() {
             self.reload_reported_until = Some(Instant::now() + RELOAD_FAULT_LIFETIME);
         }
@@ -280,6 +280,7 @@ impl HostGuard {
         let mut dns_servers = self.capture.borrow_and_update().servers.clone();
         dns_servers.extend(state.dns_address);
         let interfaces = Interfaces::read().unwrap_or_default();
+        self.shared_links.update(&interfaces);
         let networks = interfaces.container_networks();
         if !state.guards_host() || !networks.iter().any(|(name, _)| is_user_defined_bridge(name)) {
             dns_servers.clear();
@@ -295,6 +296,7 @@ impl HostGuard {
             interfaces: &interfaces,
             is_tracking,
             source_nat: &self.source_nat,
+            shared_links: &self.shared_links,
         };
         let replies = (!state.replies.clients.is_empty()).then(|| ReplyRules {
             ifname: &self.ifname,
@@ -305,17 +307,23 @@ impl HostGuard {
         });
         let replies = replies.as_ref();
         let script = rules.script(self.table.name(), replies);
+        let unshared = rules.unshared_script(self.table.name());
         if script == self.script && self.table.rules().await.is_ok_and(|now| now == self.listing) {
+            if unshared != self.unshared_script {
+                self.table.apply(&unshared).await?;
+                self.unshared_script = unshared;
+            }
             return Ok(());
         }
 
         // The replies need more of the kernel than the guard does.
         self.reply_error = None;
-        if let Err(error) = self.table.apply(&script).await {
+        if let Err(error) = self.table.apply(&format!("{script}{unshared}")).await {
             self.reply_error = replies.map(|_| error.to_string());
-            self.table.apply(&rules.script(self.table.name(), None)).await?;
+            self.table.apply(&(rules.script(self.table.name(), None) + &unshared)).await?;
         }
         self.script = script;
+        self.unshared_script = unshared;
         self.set_dns_servers(dns_servers);
         // This fails if a reload has just removed the table, which the watch then reports.
         self.listing = self.table.rules().await.unwrap_or_default();

@@ -2,13 +2,14 @@
 //!
 //! One `ct` expression makes the kernel track all connections of the host, so the filter uses one only if it does so anyway.
 
+use super::forwarding::UNSHARED;
 use super::replies::{ReplyRules, ReplyState};
-use super::syntax::{chain, family};
+use super::syntax::{accept_on, chain, family};
 use crate::cvland::dns::is_user_defined_bridge;
 use crate::preferences::InterfacePattern;
 use cvlan_system::dns_capture::RESPONSE_MARK;
 use cvlan_system::interfaces::Interfaces;
-use cvlan_system::packet_filter::{Hotspot, SourceNat};
+use cvlan_system::packet_filter::{SharedLinks, SourceNat};
 use cvlan_system::routing::{MARK, RouteTarget};
 use ipnet::IpNet;
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,8 +33,6 @@ pub(super) const DROPPED: &str = "dropped";
 pub(super) const FORWARDED: &str = "forwarded";
 /// The same for the connections that were dropped instead.
 pub(super) const NOT_FORWARDED: &str = "not_forwarded";
-/// The containers of systemd-nspawn, which are on no bridge.
-const NSPAWN_INTERFACES: &str = "ve-*";
 
 /// The part of the daemon's state that the rules depend on.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -46,7 +45,7 @@ pub(super) struct GuardedState {
     pub dns_address: Option<IpAddr>,
     /// The interfaces that the administrator exempts.
     pub trusted: Vec<InterfacePattern>,
-    /// By default, it applies only to [`SourceNat::hotspots`].
+    /// By default, it applies only to hotspots.
     pub forward_trusted_only: Option<bool>,
     /// The machine is a subnet router or an exit node.
     pub is_router: bool,
@@ -74,10 +73,11 @@ pub(super) struct GuardRules<'a> {
     /// The kernel tracks connections for other rules.
     pub is_tracking: bool,
     pub source_nat: &'a SourceNat,
+    pub shared_links: &'a SharedLinks,
 }
 
 impl GuardRules<'_> {
-    /// Renders a script that replaces the rules atomically. It keeps the chains, because removing a hook drops queued packets.
+    /// Renders a script that replaces the rules atomically, if [`Self::unshared_script`] follows it. It keeps the chains, because removing a hook drops queued packets.
     pub fn script(&self, table: &str, replies: Option<&ReplyRules<'_>>) -> String {
         let sets = replies.map(|replies| replies.sets(table)).unwrap_or_default();
         let mut chains = replies.map(ReplyRules::chains).unwrap_or_default();
@@ -89,10 +89,10 @@ impl GuardRules<'_> {
 add set inet {table} {DROPPED} {{ type ifname; size 16; flags dynamic,timeout; timeout 10m; }}
 add set inet {table} {FORWARDED} {{ type ifname; size 16; flags dynamic,timeout; timeout 10m; }}
 add set inet {table} {NOT_FORWARDED} {{ type ifname; size 16; flags dynamic,timeout; timeout 10m; }}
+add set inet {table} {UNSHARED} {{ type ifname; }}
 flush table inet {table}
 flush set inet {table} {DROPPED}
 flush set inet {table} {FORWARDED}
-flush set inet {table} {NOT_FORWARDED}
 {sets}table inet {table} {{\n{chains}}}\n"
         )
     }
@@ -103,7 +103,7 @@ flush set inet {table} {NOT_FORWARDED}
             chain("from_trusted", &self.trusted_rules()),
             chain("from_outside", &self.outside_rules()),
             chain("prerouting", &self.prerouting_rules()),
-            chain("forward", &self.forward_rules()),
+            self.forwarding_chains(),
             chain("postrouting", &self.postrouting_rules()),
             chain("mark_dns", &self.response_mark_rules(-310, 0, RESPONSE_MARK)),
             chain("unmark_dns", &self.response_mark_rules(300, RESPONSE_MARK, 0)),
@@ -143,48 +143,6 @@ flush set inet {table} {NOT_FORWARDED}
         for address in &self.state.addresses {
             rules.push(format!("{} daddr {address} jump from_outside", family(*address)));
         }
-        rules
-    }
-
-    /// Keeps other hosts from getting this machine's access through masquerading, as the clients of a hotspot would.
-    /// The hook follows the host's firewall, so the set omits the packets that the firewall drops.
-    fn forward_rules(&self) -> Vec<String> {
-        let mut rules = vec![
-            "type filter hook forward priority 100;".to_owned(),
-            format!("oifname != \"{}\" accept", self.ifname),
-        ];
-        rules.extend(accept_on("iifname", [self.ifname, NSPAWN_INTERFACES]));
-        rules.push("jump from_trusted".to_owned());
-        // The route's own rules decide for these hosts, on whichever interface they arrive.
-        let inbound = self.state.inbound.iter();
-        rules.extend(inbound.map(|it| format!("{} saddr {it} accept", family(it.addr()))));
-
-        // A router on the way to an inbound subnet reports a low MTU from its own address.
-        let errors = "ct state related meta l4proto { icmp, ipv6-icmp } accept";
-        rules.extend(self.is_tracking.then(|| errors.to_owned()));
-
-        // With destination NAT, the administrator has chosen the peer and its port.
-        let requests =
-            if self.is_tracking { "ct direction original ct status & dnat == 0" } else { "" };
-        let record = |set| format!("update @{set} {{ iifname }}");
-        let hotspots = self.source_nat.hotspots(self.ifname, &self.state.replies.ranges);
-        let selector = |hotspot| match hotspot {
-            Hotspot::Network(it) => Some(format!("{} saddr {it}", family(it.addr()))),
-            Hotspot::Interface(name) => quoted(&name).map(|it| format!("iifname {it}")),
-        };
-        let sources = match self.state.forward_trusted_only {
-            Some(true) => vec![String::new()],
-            Some(false) => Vec::new(),
-            None => hotspots.into_iter().filter_map(selector).collect(),
-        };
-        for source in sources {
-            // A full set ends its rule, so the drop has its own.
-            rules.push(format!("{source} {requests} {}", record(NOT_FORWARDED)));
-            rules.push(format!("{source} {requests} counter drop"));
-        }
-        // A NAT rule of iptables-legacy starts the tracking without a notification, so the stateless rules record too.
-        let masqueraded = if self.is_tracking { "ct status snat" } else { "" };
-        rules.push(format!("{requests} {masqueraded} {}", record(FORWARDED)));
         rules
     }
 
@@ -283,14 +241,4 @@ flush set inet {table} {NOT_FORWARDED}
         rules.push("counter drop".to_owned());
         rules
     }
-}
-
-fn accept_on(selector: &str, names: impl IntoIterator<Item: AsRef<str>>) -> Vec<String> {
-    let names = names.into_iter().filter_map(|name| quoted(name.as_ref()));
-    names.map(|name| format!("{selector} {name} accept")).collect()
-}
-
-/// Returns `None` for a name with a character that nft cannot escape.
-fn quoted(name: &str) -> Option<String> {
-    (!name.contains(['"', '\\'])).then(|| format!("\"{name}\""))
 }

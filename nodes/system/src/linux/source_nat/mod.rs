@@ -1,79 +1,67 @@
 //! Finds the hosts with which the machine shares its internet connection, as NetworkManager does for a hotspot.
 
-use super::FileWatch;
+mod shared_links;
+
+pub use shared_links::SharedLinks;
+
 use super::nft::{chain_mentions_cvlan, run, without_own_tables};
 use ipnet::IpNet;
-use std::fs;
-use std::path::Path;
+use std::net::IpAddr;
 
-/// NetworkManager keeps `nm-dnsmasq-INTERFACE.pid` here while it shares a connection with that interface.
-const RUNTIME_DIRECTORY: &str = "/run";
-
-/// The clients of a hotspot.
+/// The hosts for which an administrator's rule makes the machine a gateway. `None` stands for any.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Hotspot {
-    Network(IpNet),
-    /// NetworkManager may have put its rule into `iptables-legacy`, which only root can list.
-    Interface(String),
+pub struct GatewayClients {
+    pub network: Option<IpNet>,
+    pub interface: Option<String>,
 }
 
-/// The source NAT of other programs.
+/// The source NAT rules of other programs.
 #[derive(Default)]
-pub struct SourceNat {
-    rules: Vec<String>,
-    shared_interfaces: Vec<String>,
-}
+pub struct SourceNat(Vec<String>);
 
 impl SourceNat {
-    /// Watches for a hotspot that changes no rule of nftables. Call it before [`Self::read`].
-    pub fn watch_interfaces() -> FileWatch {
-        FileWatch::of_entries(Path::new(RUNTIME_DIRECTORY))
-    }
-
     /// If a listing fails, the rules that were read last stay.
     pub async fn read(&mut self) {
-        self.shared_interfaces = shared_interfaces(Path::new(RUNTIME_DIRECTORY));
         let mut ruleset = String::new();
         // In one listing, `nft` 1.0.6 omits the targets of iptables for the second family.
         for family in ["ip", "ip6", "inet"] {
             let Ok(text) = run(&["-s", "-t", "list", "ruleset", family], "").await else { return };
             ruleset += &text;
         }
-        self.rules = nat_rules(&without_own_tables(&ruleset));
+        *self = Self::parse(&without_own_tables(&ruleset));
     }
 
-    /// NetworkManager's shared interfaces, and the networks that a rule masquerades to everywhere but themselves. There are none
-    /// if any rule names the CVLAN as its device, destination or new source, because the administrator then means the host to be a gateway.
-    pub fn hotspots(&self, ifname: &str, ranges: &[IpNet]) -> Vec<Hotspot> {
-        let names_cvlan = |rule: &String| {
+    fn parse(ruleset: &str) -> Self {
+        let rules = ruleset.lines().map(without_free_text);
+        Self(rules.filter(|it| has_target(it, "masquerade") || has_target(it, "snat")).collect())
+    }
+
+    /// The sources of each rule that names the CVLAN as its device, destination or new source.
+    pub fn gateway_clients(&self, ifname: &str, ranges: &[IpNet]) -> Vec<GatewayClients> {
+        let names_cvlan = |rule: &&String| {
             let operands = ["oifname", "oif", "daddr", "to"].map(|it| operand(rule, it));
             operands.into_iter().flatten().any(|it| chain_mentions_cvlan(it, ifname, ranges))
         };
-        if self.rules.iter().any(names_cvlan) {
-            return Vec::new();
-        }
-        let masquerading = self.rules.iter().filter(|it| has_target(it, "masquerade"));
-        let networks = masquerading.filter_map(|rule| {
+        let network = |text: &str| text.parse().or(text.parse::<IpAddr>().map(IpNet::from)).ok();
+        let clients = self.0.iter().filter(names_cvlan).map(|rule| {
+            let interface = operand(rule, "iifname").or(operand(rule, "iif"));
+            let interface = interface.and_then(|it| it.strip_prefix('"')?.strip_suffix('"'));
+            GatewayClients {
+                network: operand(rule, "saddr").and_then(network),
+                interface: interface.map(str::to_owned),
+            }
+        });
+        clients.collect()
+    }
+
+    /// The networks that a rule masquerades to everywhere but themselves.
+    pub fn shared_networks(&self) -> Vec<IpNet> {
+        let shared = self.0.iter().filter(|it| has_target(it, "masquerade")).filter_map(|rule| {
             let source = operand(rule, "saddr")?;
             (operand(rule, "daddr !=")? == source).then(|| source.parse().ok())?
         });
-        let interfaces = self.shared_interfaces.iter().cloned().map(Hotspot::Interface);
-        networks.map(Hotspot::Network).chain(interfaces).collect()
+        shared.collect()
     }
-}
-
-fn shared_interfaces(directory: &Path) -> Vec<String> {
-    let files = fs::read_dir(directory).into_iter().flatten().flatten();
-    let names = files.filter_map(|file| {
-        let name = file.file_name().into_string().ok()?;
-        Some(name.strip_prefix("nm-dnsmasq-")?.strip_suffix(".pid")?.to_owned())
-    });
-    names.collect()
-}
-
-fn nat_rules(ruleset: &str) -> Vec<String> {
-    let rules = ruleset.lines().map(without_free_text);
-    rules.filter(|it| has_target(it, "masquerade") || has_target(it, "snat")).collect()
 }
 
 /// Removes a rule's comment and log prefix. The result begins with a space, as [`operand`] needs.

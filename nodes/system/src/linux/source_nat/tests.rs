@@ -1,16 +1,20 @@
 //! Rules as `nft` lists them.
 
-use super::{Hotspot, SourceNat, nat_rules, shared_interfaces};
+use super::{GatewayClients, SharedLinks, SourceNat};
+use crate::interfaces::Interfaces;
+use std::collections::BTreeSet;
 
 const HOTSPOT: &str = "ip saddr 10.42.0.0/24 ip daddr != 10.42.0.0/24 masquerade";
 
 fn has_shared_network(rules: &str) -> bool {
-    let ranges = ["10.77.0.1/24", "fd77::1/64"].map(|it| it.parse().unwrap());
-    let nat = SourceNat { rules: nat_rules(rules), ..SourceNat::default() };
-    let shared = nat.hotspots("cvlan0", &ranges);
-    let expected = Hotspot::Network("10.42.0.0/24".parse().unwrap());
-    assert!(shared.iter().all(|it| *it == expected), "{shared:?}");
+    let shared = SourceNat::parse(rules).shared_networks();
+    assert!(shared.iter().all(|it| it.to_string() == "10.42.0.0/24"), "{shared:?}");
     !shared.is_empty()
+}
+
+fn gateway_clients(rules: &str) -> Vec<GatewayClients> {
+    let ranges = ["10.77.0.1/24", "fd77::1/64"].map(|it| it.parse().unwrap());
+    SourceNat::parse(rules).gateway_clients("cvlan0", &ranges)
 }
 
 #[test]
@@ -50,20 +54,63 @@ fn a_nat_rule_that_names_the_cvlan_makes_a_gateway() {
         (r#"oifname "cvlan0" log prefix "no snat " accept"#, false),
         (r#"oifname "cvlan0" log prefix "out " masquerade"#, true),
     ] {
-        assert_eq!(has_shared_network(&format!("\t{HOTSPOT}\n\t{rule}")), !is_gateway, "{rule}");
+        let clients = gateway_clients(&format!("\t{HOTSPOT}\n\t{rule}"));
+        assert_eq!(clients.len(), usize::from(is_gateway), "{rule}");
     }
 }
 
 #[test]
-fn network_managers_dhcp_server_marks_an_interface_unless_a_rule_names_the_cvlan() {
-    let directory = tempfile::tempdir().unwrap();
-    for name in ["nm-dnsmasq-wlan0.pid", "nm-dnsmasq-eth0.conf", "dnsmasq-eth1.pid"] {
-        std::fs::write(directory.path().join(name), "1").unwrap();
+fn a_gateway_serves_only_the_sources_of_its_rule() {
+    for (sources, network, interface) in [
+        ("ip saddr 10.8.0.0/24", Some("10.8.0.0/24"), None),
+        (r#"iifname "wg*" ip6 saddr fd08::1"#, Some("fd08::1/128"), Some("wg*")),
+        (r#"iif "eth1""#, None, Some("eth1")),
+        (r#"iifname != "eth0" ip saddr @clients"#, None, None),
+    ] {
+        let expected = GatewayClients {
+            network: network.map(|it| it.parse().unwrap()),
+            interface: interface.map(str::to_owned),
+        };
+        assert_eq!(gateway_clients(&format!(r#"{sources} oif "cvlan0" masquerade"#)), [expected]);
     }
-    let mut nat =
-        SourceNat { rules: Vec::new(), shared_interfaces: shared_interfaces(directory.path()) };
-    assert_eq!(nat.hotspots("cvlan0", &[]), [Hotspot::Interface("wlan0".to_owned())]);
+}
 
-    nat.rules = nat_rules(r#"oifname "cvlan0" masquerade"#);
-    assert_eq!(nat.hotspots("cvlan0", &[]), []);
+fn with_links(links: &[(&str, &str)]) -> Interfaces {
+    let on_link = links.iter().map(|(name, net)| ((*name).to_owned(), net.parse().unwrap()));
+    Interfaces { on_link: on_link.collect(), ..Interfaces::default() }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_network_is_unshared_only_after_a_while_without_network_managers_dnsmasq() {
+    let directory = tempfile::tempdir().unwrap();
+    let old = ("eth0", "192.0.2.0/24");
+    let mut links = SharedLinks::in_directory(directory.path(), &with_links(&[old]));
+    // A further network does not interrupt a gateway.
+    let all = with_links(&[
+        old,
+        ("eth0", "10.1.0.0/24"),
+        ("eth1", "10.2.0.0/24"),
+        ("wlan0", "10.42.0.0/24"),
+    ]);
+    links.update(&all);
+    assert_eq!(links.unshared(), BTreeSet::from(["eth0"]));
+
+    let pid_file = directory.path().join("nm-dnsmasq-wlan0.pid");
+    std::fs::write(&pid_file, "1").unwrap();
+    // The new file and the timeout.
+    for _ in 0..2 {
+        links.changed().await;
+        links.update(&all);
+    }
+    assert_eq!(links.unshared(), BTreeSet::from(["eth0", "eth1"]));
+
+    std::fs::remove_file(&pid_file).unwrap();
+    links.changed().await;
+    links.update(&all);
+    assert!(!links.unshared().contains("wlan0"), "NetworkManager may be restarting");
+
+    let station = with_links(&[("wlan0", "198.51.100.0/24")]);
+    links.update(&station);
+    links.changed().await;
+    assert_eq!(links.unshared(), BTreeSet::from(["wlan0"]));
 }
