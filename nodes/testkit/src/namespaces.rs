@@ -189,11 +189,20 @@ impl Pings {
     /// Waits until every ping since the start has its reply, and `more` further pings too.
     #[track_caller]
     pub fn assert_no_loss(&self, more: u32) {
+        self.assert_loss(more, || 0);
+    }
+
+    /// Like [`Self::assert_no_loss`], but exactly `dropped` pings have no reply.
+    #[track_caller]
+    pub fn assert_loss(&self, more: u32, dropped: impl Fn() -> usize) {
         let last = self.replies().last().unwrap_or(&0) + more;
         until_blocking("every ping has a reply", || {
             let replies = self.replies();
             let lost: Vec<u32> = (1..=last).filter(|number| !replies.contains(number)).collect();
-            if lost.is_empty() { Ok(()) } else { Err(format!("{lost:?} of {last} are lost")) }
+            if replies.contains(&last) && lost.len() == dropped() {
+                return Ok(());
+            }
+            Err(format!("{lost:?} of {last} are lost, and {} were dropped", dropped()))
         });
     }
 }

@@ -15,11 +15,14 @@ use crate::probe::transfer;
 use crate::vpp::vrouterctl_json;
 use crate::{real, real_vpp};
 use cvlan_testkit::{TEST_TIMEOUT, skip};
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
 const CHARON: &str = "/usr/lib/ipsec/charon";
+/// Logs each ESP packet.
+const LOG_ESP: &str = "charon { filelog { log { esp = 2 } } }";
 
 /// strongSwan on a site's router. It uses userspace IPsec, because the kernel here has none.
 pub struct Router<'a> {
@@ -86,6 +89,22 @@ impl<'a> Router<'a> {
         std::fs::read_to_string(self.dir.join("log")).unwrap_or_default()
     }
 
+    /// The ESP packets that arrived before the router had installed their SA. It needs [`LOG_ESP`].
+    ///
+    /// VPP sends on a new SA as soon as it has answered the rekeying, so its first packets race with that answer.
+    fn early_packets(&self) -> usize {
+        let log = self.log();
+        let mut installed = BTreeSet::new();
+        let packets = log.split("parsed ESP header with SPI ").skip(1).filter(|lines| {
+            let spi = lines.split(' ').next();
+            if !lines.contains("does not belong to an installed SA") {
+                installed.insert(spi);
+            }
+            !installed.contains(&spi)
+        });
+        packets.count()
+    }
+
     fn load(&self, settings: &str) {
         let file = self.dir.join("swanctl.conf");
         std::fs::write(&file, settings).unwrap();
@@ -100,7 +119,7 @@ fn state(controller: &Controller<'_>) -> String {
 }
 
 #[test]
-fn site_and_cvlan_reach_each_other_after_rekeying() {
+fn site_and_cvlan_reach_each_other_during_rekeying() {
     let Some(program) = real::program("tunnels to sites") else { return };
     if !Router::is_installed() {
         return;
@@ -136,7 +155,7 @@ fn site_and_cvlan_reach_each_other_after_rekeying() {
     let settings =
         controller.ctl("-t acme site add berlin --remote 192.0.2.70 --network 10.77.0.0/24");
     ip(&format!("-n {} addr add 10.77.0.1/24 dev lo", far.0));
-    let router = Router::start(&far, dir.join("strongswan"), &settings, "");
+    let router = Router::start(&far, dir.join("strongswan"), &settings, LOG_ESP);
     wait_for("the site is connected", || state(&controller) == "connected");
     let tunnels = vrouterctl_json(dir, "show tunnels");
     assert_eq!(tunnels[0]["connected"], true, "{tunnels}");
@@ -150,17 +169,13 @@ fn site_and_cvlan_reach_each_other_after_rekeying() {
     let from_site = ["-n", "-c", "3", "-i", "0.2", "-W", &timeout_s, "-I", "10.77.0.1", &a.address];
     assert!(far.command("ping").args(from_site).output().unwrap().status.success());
 
-    let rekeyings = || {
-        let log = router.log();
-        log.matches("outbound CHILD_SA").count() + log.matches("rekeyed between").count()
-    };
+    let early_packets = router.early_packets();
+    let pings = Pings::start(&phone, "10.77.0.1");
     for what in ["--child", "--ike", "--child", "--child"] {
-        // VPP sends with a new key at once, so the router drops packets until it has installed that key.
-        let before = rekeyings();
         router.ctl(&["--rekey", what, "cvlan-berlin"]);
-        wait_for("the router has the new key", || rekeyings() > before);
-        Pings::start(&phone, "10.77.0.1").assert_no_loss(100);
+        pings.assert_loss(100, || router.early_packets() - early_packets);
     }
+    drop(pings);
     assert_eq!(real_vpp::foreign(&vpp_dir), foreign);
 
     // VPP comes back empty, and announces that. The router's own timers would take minutes.
