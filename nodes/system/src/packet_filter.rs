@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 pub use crate::platform::{
-    FilterError, FilterTable, GatewayClients, RuleLoss, SharedLinks, SourceNat, TableWatch,
+    FilterError, FilterTable, RuleLoss, SharedLinks, SourceNat, TableWatch,
     check_forwarding_writable, confine_forwarding, delete_connections,
     delete_unanswered_connections, ephemeral_ports, filter_ignores_marks, find_closed_firewall,
     forwarding_set, is_forwarding, is_forwarding_from, is_tracking_connections,

@@ -597,6 +597,7 @@ impl<T: Tunnel> Daemon<T> {
             self.update_host_guard();
             return backoff.min(until_up);
         }
+        self.wait_for_host_guard().await;
         if let (false, Some(config)) = (self.up || self.is_down(), &self.config) {
             let desired = tunnel_config(&self.key, config, &self.routes);
             match self.tunnel.configure(&desired, now).await {
@@ -696,6 +697,7 @@ impl<T: Tunnel> Daemon<T> {
         self.share_consent();
         let saved = self.save_change(is_endpoints_only, now);
         if !self.is_down() {
+            self.wait_for_host_guard().await;
             self.tunnel.configure(&desired, now).await?;
             self.up = true;
         }

@@ -6,8 +6,9 @@
 
 use super::{has_nft, output};
 use crate::host_routes::change_settings;
-use crate::namespaces::{Netns, wait_for};
+use crate::namespaces::{Netns, Pings, wait_for};
 use crate::{Daemon, Lan, connected, routed, web_page};
+use cvlan_link::local::Request;
 use cvlan_testkit::skip;
 
 const PEER: [&str; 2] = ["10.77.0.2", "fd77::2"];
@@ -104,7 +105,10 @@ fn roots_own_nat_rule_makes_a_gateway_until_root_limits_it() {
     let lan = start_hotspot(&a.netns);
     for rules in [
         format!("{SHARING}; add rule inet shared out oif cvlan0 masquerade"),
-        format!("{SHARING}; add rule inet shared out ip daddr 10.77.0.0/24 masquerade"),
+        format!(
+            "{SHARING}; add rule inet shared out ip daddr 10.77.0.0/24 masquerade
+            add rule inet shared out ip6 daddr fd77::/64 masquerade"
+        ),
         "add rule inet shared out iifname lan masquerade".to_owned(),
     ] {
         set_nat_rules(&a.netns, SHARING);
@@ -161,12 +165,37 @@ fn a_hotspots_client_gets_no_access_before_the_guard_has_seen_the_hotspot() {
 }
 
 #[test]
+fn the_guard_precedes_the_tunnel_after_up() {
+    let Some((a, _b, daemon_a, _daemon_b)) = connected().filter(|_| has_nft()) else { return };
+    let lan = start_hotspot(&a.netns);
+    wait_for_limit(&a.netns);
+    output(
+        &a.netns,
+        "nft 'table ip leaks { chain out { type filter hook postrouting priority 300; iifname lan oifname cvlan0 counter; }; }'",
+    );
+    let _pings = Pings::start(&lan.there, PEER[0]);
+    for _ in 0..3 {
+        daemon_a.request(Request::Query(r#"{"Down": {"seconds": null}}"#.to_owned()));
+        wait_for("no guard", || !output(&a.netns, "nft list tables").contains("cvlan-host"));
+        daemon_a.request(Request::Query(r#""Up""#.to_owned()));
+        a.netns.wait_until_reachable(PEER[0]);
+    }
+    let leaks = output(&a.netns, "nft list table ip leaks");
+    assert!(leaks.contains("packets 0 "), "{leaks}");
+}
+
+#[test]
 fn a_gateways_rule_admits_only_its_own_sources() {
     let Some((a, _b, _daemon_a, _daemon_b)) = connected().filter(|_| has_nft()) else { return };
     let lan = start_hotspot(&a.netns);
-    for (sources, has_access) in
-        [("iifname lan", true), ("iifname wg0", false), ("", true), ("ip saddr 10.8.0.0/24", false)]
-    {
+    for (sources, has_access) in [
+        ("iifname lan", true),
+        ("iifname wg0", false),
+        ("iif != lo", true),
+        ("ip saddr { 10.8.0.0/24, 10.19.0.0/24 }", false),
+        ("", true),
+        ("ip daddr 10.77.0.2 tcp dport 80", false),
+    ] {
         let rule = format!("add rule inet shared out {sources} oifname cvlan0 masquerade");
         set_nat_rules(&a.netns, &format!("{SHARING}; {rule}"));
         wait_for_access(&lan, has_access);

@@ -34,6 +34,15 @@ fn a_hotspots_client_reaches_the_internet_but_no_peer_in_soak() {
         assert!(host.try_run(&pings).is_err(), "{backend}, iptables-{iptables}");
         host.run("cvlancli status | grep \"trusted-interfaces 'ap0'\"");
 
+        // The access rules decide for an inbound subnet, so NetworkManager must not hide its hosts.
+        controller.ctl("-t acme route add 10.42.0.0/24 --via host --inbound");
+        host.wait_for(&ping_peer);
+        controller.ctl("-t acme policy deny subnet:10.42.0.0/24 node:gw all --name guests");
+        host.wait_for(&format!("! {ping_peer}"));
+        controller.ctl("-t acme policy delete guests --yes");
+        controller.ctl("-t acme route delete 10.42.0.0/24 --yes");
+        host.wait_for(&format!("! {ping_peer}"));
+
         host.run("cvlancli set --trusted-interfaces ap0");
         host.wait_for(&ping_peer);
         host.run("cvlancli set --trusted-interfaces ''; nmcli connection down hotspot");

@@ -75,7 +75,7 @@ pub use routing::{
 };
 pub use search_list::search_domains;
 pub use sock_diag::find_round_trip;
-pub use source_nat::{GatewayClients, SharedLinks, SourceNat};
+pub use source_nat::{SharedLinks, SourceNat};
 pub use sysctls::{ephemeral_ports, filter_ignores_marks};
 pub use tailscale::{InputChain, read_tailnet};
 pub use tcp_sockets::{is_local_client, tcp_connections, tcp_listeners};

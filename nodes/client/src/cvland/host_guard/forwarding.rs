@@ -3,7 +3,6 @@
 
 use super::rules::{FORWARDED, GuardRules, NOT_FORWARDED};
 use super::syntax::{accept_on, chain, family, quoted};
-use cvlan_system::packet_filter::GatewayClients;
 use ipnet::IpNet;
 
 /// The containers of systemd-nspawn, which are on no bridge.
@@ -32,12 +31,13 @@ impl GuardRules<'_> {
         forward.extend(self.is_tracking.then(|| errors.to_owned()));
         forward.push("jump select_limited".to_owned());
         // A NAT rule of iptables-legacy starts the tracking without a notification, so the stateless rules record too.
-        let masqueraded = if self.is_tracking { "ct status snat" } else { "" };
-        forward.push(format!("{} {masqueraded} {}", self.requests(), record(FORWARDED)));
+        let masqueraded = if self.is_tracking { self.masqueraded() } else { vec![String::new()] };
+        forward.extend(masqueraded.iter().map(|it| format!("{it} {}", record(FORWARDED))));
 
         let chains = [
+            chain("refused", &self.refusal_rules()),
             chain("limited", &self.limited_rules()),
-            chain("select_limited", &self.selection_rules("limited")),
+            chain("select_limited", &self.selection_rules("limited", "meta iiftype ether")),
             chain("forward", &forward),
             self.inbound_source_chains(),
         ];
@@ -58,32 +58,44 @@ impl GuardRules<'_> {
         if self.is_tracking { "ct direction original ct status & dnat == 0" } else { "" }
     }
 
-    /// Sends the packets of hosts that must not get the machine's access to the chain `target`.
-    fn selection_rules(&self, target: &str) -> Vec<String> {
+    /// Matches the requests that get one of the machine's addresses as their source, from their second packet on.
+    fn masqueraded(&self) -> Vec<String> {
+        let own = self.state.addresses.iter();
+        own.map(|it| format!("{} ct reply {} daddr {it}", self.requests(), family(*it))).collect()
+    }
+
+    /// Sends the packets of hosts that must not get the machine's access to the chain `target`. `shareable` matches the
+    /// interfaces that may become a hotspot.
+    fn selection_rules(&self, target: &str, shareable: &str) -> Vec<String> {
         if let Some(is_limited) = self.state.forward_trusted_only {
             return Vec::from_iter(is_limited.then(|| format!("goto {target}")));
         }
-        let clients = self.source_nat.gateway_clients(self.ifname, &self.state.replies.ranges);
-        let guests = self.shared_links.guest_bridges().iter().filter_map(|it| from_interface(it));
-        let intended = clients.iter().map(from_clients).chain(guests);
+        let gateways = self.source_nat.gateway_conditions(self.ifname, &self.state.replies.ranges);
+        let guests = self.shared_links.guest_bridges().iter().filter_map(|it| quoted(it));
+        let intended = gateways.into_iter().chain(guests.map(|it| format!("iifname {it}")));
         let mut rules = Vec::from_iter(intended.map(|it| format!("{it} return")));
 
         let shared = self.source_nat.shared_networks();
         rules.extend(shared.iter().map(|it| format!("{} goto {target}", from_network(it))));
-        rules.push(format!(
-            "meta nfproto ipv4 meta iiftype ether iifname != @{UNSHARED} goto {target}"
-        ));
+        rules.push(format!("meta nfproto ipv4 {shareable} iifname != @{UNSHARED} goto {target}"));
         rules
     }
 
     fn limited_rules(&self) -> Vec<String> {
-        // The route's own rules decide for these hosts, on whichever interface they arrive.
-        let inbound = self.state.inbound.iter();
-        let mut rules = Vec::from_iter(inbound.map(|it| format!("{} accept", from_network(it))));
-        // A full set ends its rule, so the drop has its own.
-        rules.push(format!("{} {}", self.requests(), record(NOT_FORWARDED)));
-        rules.push(format!("{} counter drop", self.requests()));
+        // The route's own rules decide for these hosts, on whichever interface they arrive. They cannot see a masqueraded host.
+        let masqueraded = self.masqueraded().into_iter().filter(|_| self.is_tracking);
+        let mut rules = Vec::from_iter(masqueraded.map(|it| format!("{it} goto refused")));
+        rules.extend(self.state.inbound.iter().map(|it| format!("{} accept", from_network(it))));
+        rules.push("goto refused".to_owned());
         rules
+    }
+
+    fn refusal_rules(&self) -> Vec<String> {
+        // A full set ends its rule, so the drop has its own.
+        vec![
+            format!("{} {}", self.requests(), record(NOT_FORWARDED)),
+            format!("{} counter drop", self.requests()),
+        ]
     }
 
     /// Preempts the masquerading of an inbound subnet, so that the access rules see its hosts.
@@ -91,7 +103,8 @@ impl GuardRules<'_> {
         if self.state.inbound.is_empty() || self.state.forward_trusted_only == Some(false) {
             return String::new();
         }
-        let keep = self.state.inbound.iter().map(|subnet| {
+        let subnets = self.state.inbound.iter().filter(|it| !self.state.translated.contains(it));
+        let keep = subnets.map(|subnet| {
             let ip = family(subnet.addr());
             format!("{} {} snat {ip} to {ip} saddr", from_network(subnet), self.requests())
         });
@@ -100,7 +113,8 @@ impl GuardRules<'_> {
         hook.push("meta iif != 0 jump select_sources".to_owned());
         let chains = [
             chain("keep_source", &Vec::from_iter(keep)),
-            chain("select_sources", &self.selection_rules("keep_source")),
+            // After routing, `iiftype` is the type of the output interface.
+            chain("select_sources", &self.selection_rules("keep_source", "")),
             chain("inbound_sources", &hook),
         ];
         chains.concat()
@@ -113,13 +127,4 @@ fn record(set: &str) -> String {
 
 fn from_network(network: &IpNet) -> String {
     format!("{} saddr {network}", family(network.addr()))
-}
-
-fn from_interface(name: &str) -> Option<String> {
-    quoted(name).map(|it| format!("iifname {it}"))
-}
-
-fn from_clients(GatewayClients { network, interface }: &GatewayClients) -> String {
-    let interface = interface.as_deref().and_then(from_interface);
-    Vec::from_iter(network.iter().map(from_network).chain(interface)).join(" ")
 }

@@ -39,7 +39,7 @@ use rules::{ALL_INTERFACES, CONTAINER_DNS_MARK, GuardRules, GuardedState};
 use std::net::IpAddr;
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout};
 
 /// Begins the names of the tables that only version 0.3 creates.
 pub(super) const RETIRED_TABLE_PREFIX: &str = "cvlan-egress-";
@@ -47,11 +47,15 @@ const REPLIES_TUNNELED: &str = "replies_tunneled";
 const RELOAD_FAULT_LIFETIME: Duration = Duration::from_secs(600);
 /// Limits the reading of the host's rules to one part in this many of the time. Kubernetes has many, and changes them often.
 const NAT_READ_PAUSE_FACTOR: u32 = 20;
+/// A packet filter that hangs must not keep the tunnel down.
+const FIRST_RULES_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The daemon's side of the guard.
 #[derive(Default)]
 pub(super) struct HostGuardHandle {
     state: watch::Sender<GuardedState>,
+    /// The guard runs, and has not yet tried to install rules for an address.
+    is_unguarded: watch::Sender<bool>,
     pub warnings: watch::Sender<Vec<Warning>>,
 }
 
@@ -68,6 +72,7 @@ pub struct HostGuard {
     nat_read_after: Instant,
     network: Watch,
     state: watch::Receiver<GuardedState>,
+    is_unguarded: watch::Sender<bool>,
     capture: watch::Receiver<CaptureReport>,
     warnings: watch::Sender<Vec<Warning>>,
     /// The script in force, and the kernel's listing of it.
@@ -98,6 +103,7 @@ impl<T: Tunnel> Daemon<T> {
             table,
             network: Watch::with_routes(),
             state: self.host_guard.state.subscribe(),
+            is_unguarded: self.host_guard.is_unguarded.clone(),
             capture: self.dns.report.subscribe(),
             warnings: self.host_guard.warnings.clone(),
             dns_servers: Vec::new(),
@@ -110,6 +116,17 @@ impl<T: Tunnel> Daemon<T> {
         guard.read_source_nat().await;
         guard.reconcile().await;
         guard
+    }
+
+    /// Call this before the tunnel comes up, so that it carries no packet without the rules.
+    pub(super) async fn wait_for_host_guard(&mut self) {
+        let mut is_unguarded = self.host_guard.is_unguarded.subscribe();
+        if *is_unguarded.borrow() {
+            self.update_host_guard();
+            if self.host_guard.state.borrow().guards_host() {
+                let _ = timeout(FIRST_RULES_TIMEOUT, is_unguarded.wait_for(|it| !it)).await;
+            }
+        }
     }
 
     pub(super) fn strict_filter_warning(&self) -> Option<Warning> {
@@ -139,9 +156,11 @@ impl<T: Tunnel> Daemon<T> {
     pub(super) fn update_host_guard(&self) {
         let addresses = self.active_config().into_iter().flat_map(|config| &config.addresses);
         let inbound = self.routes.local_subnets().filter(|subnet| subnet.inbound);
+        let translated = self.routes.translation.subnets.iter();
         let desired = GuardedState {
             addresses: addresses.map(IpNet::addr).collect(),
             inbound: inbound.map(|subnet| subnet.network).collect(),
+            translated: translated.map(|subnet| subnet.local.network).collect(),
             routes: self.tunnel.routes(),
             dns_address: self.dns_address(),
             trusted: self.preferences.values.trusted_interfaces.clone(),
@@ -236,7 +255,11 @@ impl HostGuard {
         let mut warn = |code: &str, detail| {
             warnings.push(Warning { code: code.to_owned(), detail, ..Warning::default() })
         };
-        let error = self.apply().await.err();
+        let state = self.state.borrow_and_update().clone();
+        let is_guarding = state.guards_host();
+        self.is_unguarded.send_modify(|it| *it |= !is_guarding);
+        let error = self.apply(state).await.err();
+        self.is_unguarded.send_replace(!is_guarding);
         if !self.state.borrow().guards_host() {
             self.reload_reported_until = None;
         } else if let Some(error) = error {
@@ -266,8 +289,7 @@ impl HostGuard {
         }
     }
 
-    async fn apply(&mut self) -> Result<(), FilterError> {
-        let state = self.state.borrow_and_update().clone();
+    async fn apply(&mut self, state: GuardedState) -> Result<(), FilterError> {
         if !state.guards_host() && state.replies.clients.is_empty() {
             self.reply_error = None;
             self.script.clear();

@@ -41,6 +41,8 @@ pub(super) struct GuardedState {
     pub addresses: Vec<IpAddr>,
     /// The subnets whose hosts may connect to the CVLAN through this machine.
     pub inbound: Vec<IpNet>,
+    /// The subnets that the CVLAN knows by another prefix. They have their own source NAT.
+    pub translated: Vec<IpNet>,
     pub routes: Arc<BTreeMap<IpNet, RouteTarget>>,
     pub dns_address: Option<IpAddr>,
     /// The interfaces that the administrator exempts.

@@ -1,6 +1,6 @@
 //! Rules as `nft` lists them.
 
-use super::{GatewayClients, SharedLinks, SourceNat};
+use super::{SharedLinks, SourceNat};
 use crate::interfaces::Interfaces;
 use std::collections::BTreeSet;
 
@@ -12,9 +12,9 @@ fn has_shared_network(rules: &str) -> bool {
     !shared.is_empty()
 }
 
-fn gateway_clients(rules: &str) -> Vec<GatewayClients> {
+fn gateway_conditions(rules: &str) -> Vec<String> {
     let ranges = ["10.77.0.1/24", "fd77::1/64"].map(|it| it.parse().unwrap());
-    SourceNat::parse(rules).gateway_clients("cvlan0", &ranges)
+    SourceNat::parse(rules).gateway_conditions("cvlan0", &ranges)
 }
 
 #[test]
@@ -25,6 +25,8 @@ fn only_the_rule_of_internet_sharing_marks_a_network() {
         (&format!(r#"{HOTSPOT} comment "nm-shared-wlan0""#), true),
         ("ip saddr 10.42.0.0/24 ip daddr != 10.42.0.0/24 accept", false),
         ("ip saddr 10.42.0.0/24 ip daddr != 10.0.0.0/8 masquerade", false),
+        (&format!(r#"oifname "eth0" {HOTSPOT}"#), false),
+        (&format!(r#"oifname != "wlan0" {HOTSPOT}"#), true),
         ("ip saddr 10.42.0.0/24 masquerade", false),
         ("meta mark 0x00000001 masquerade", false),
         ("masquerade", false),
@@ -54,25 +56,40 @@ fn a_nat_rule_that_names_the_cvlan_makes_a_gateway() {
         (r#"oifname "cvlan0" log prefix "no snat " accept"#, false),
         (r#"oifname "cvlan0" log prefix "out " masquerade"#, true),
     ] {
-        let clients = gateway_clients(&format!("\t{HOTSPOT}\n\t{rule}"));
-        assert_eq!(clients.len(), usize::from(is_gateway), "{rule}");
+        let conditions = gateway_conditions(&format!("\t{HOTSPOT}\n\t{rule}"));
+        assert_eq!(conditions.len(), usize::from(is_gateway), "{rule}");
     }
 }
 
 #[test]
-fn a_gateway_serves_only_the_sources_of_its_rule() {
-    for (sources, network, interface) in [
-        ("ip saddr 10.8.0.0/24", Some("10.8.0.0/24"), None),
-        (r#"iifname "wg*" ip6 saddr fd08::1"#, Some("fd08::1/128"), Some("wg*")),
-        (r#"iif "eth1""#, None, Some("eth1")),
-        (r#"iifname != "eth0" ip saddr @clients"#, None, None),
+fn a_gateway_serves_no_more_than_its_rule_does() {
+    for (own, expected) in [
+        ("ip saddr 10.8.0.0/24 counter", Some("ip saddr 10.8.0.0/24")),
+        (r#"iif "eth1" tcp dport 80"#, Some(r#"iifname "eth1" tcp dport 80"#)),
+        (
+            "ip saddr != { 10.8.0.0/24, 10.9.0.1-10.9.0.7 }",
+            Some("ip saddr != { 10.8.0.0/24, 10.9.0.1-10.9.0.7 }"),
+        ),
+        ("ip saddr @clients", None),
+        ("iif 17", None),
+        ("meta mark 0x00000001", None),
+        ("ip saddr & 255.0.255.0 == 10.0.8.0", None),
     ] {
-        let expected = GatewayClients {
-            network: network.map(|it| it.parse().unwrap()),
-            interface: interface.map(str::to_owned),
-        };
-        assert_eq!(gateway_clients(&format!(r#"{sources} oif "cvlan0" masquerade"#)), [expected]);
+        let found = gateway_conditions(&format!(r#"oif "cvlan0" {own} masquerade"#));
+        assert_eq!(found, Vec::from_iter(expected.map(|it| format!(r#"oifname "cvlan0" {it}"#))));
     }
+
+    let ruleset = r#"table ip6 nat {
+        chain POSTROUTING {
+            type nat hook postrouting priority srcnat; policy accept;
+            oifname "cvlan0" masquerade
+            iifname "wg0" jump from_vpn
+        }
+        chain from_vpn {
+            oifname "cvlan0" masquerade
+        }
+    }"#;
+    assert_eq!(gateway_conditions(ruleset), [r#"meta nfproto ipv6 oifname "cvlan0""#]);
 }
 
 fn with_links(links: &[(&str, &str)]) -> Interfaces {
