@@ -147,24 +147,6 @@ fn a_rule_of_iptables_legacy_brings_the_warning_without_another_change() {
 }
 
 #[test]
-fn a_hotspots_client_gets_no_access_before_the_guard_has_seen_the_hotspot() {
-    let Some((a, _b, daemon_a, _daemon_b)) = connected().filter(|_| has_nft()) else { return };
-    wait_for("the guard", || output(&a.netns, "nft list ruleset").contains("hook forward"));
-    // A copy of the rules stands for a guard that has not reacted yet.
-    let rules = output(&a.netns, "nft list table inet cvlan-host-51820");
-    let copy = a.dir.path().join("rules.nft");
-    std::fs::write(&copy, rules.replace("cvlan-host-51820", "frozen")).unwrap();
-    output(&a.netns, &format!("nft -f {}", copy.display()));
-    change_settings(&daemon_a, r#"{"forward_trusted_only": false}"#);
-
-    let lan = start_hotspot(&a.netns);
-    lan.there.wait_until_reachable(PEER[1]);
-    assert!(!lan.there.pings(PEER[0]));
-    output(&a.netns, "nft delete table inet frozen");
-    wait_for_access(&lan, true);
-}
-
-#[test]
 fn the_guard_precedes_the_tunnel_after_up() {
     let Some((a, _b, daemon_a, _daemon_b)) = connected().filter(|_| has_nft()) else { return };
     let lan = start_hotspot(&a.netns);

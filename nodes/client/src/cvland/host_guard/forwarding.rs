@@ -77,7 +77,11 @@ impl GuardRules<'_> {
 
         let shared = self.source_nat.shared_networks();
         rules.extend(shared.iter().map(|it| format!("{} goto {target}", from_network(it))));
-        rules.push(format!("meta nfproto ipv4 {shareable} iifname != @{UNSHARED} goto {target}"));
+        if self.shared_links.has_network_manager() {
+            rules.push(format!(
+                "meta nfproto ipv4 {shareable} iifname != @{UNSHARED} goto {target}"
+            ));
+        }
         rules
     }
 

@@ -15,6 +15,8 @@ use tokio::time::{Instant, sleep_until};
 /// NetworkManager keeps `nm-dnsmasq-INTERFACE.pid` here while it shares a connection. Its NAT rule may be in
 /// `iptables-legacy`, which only root can list.
 const RUNTIME_DIRECTORY: &str = "/run";
+/// It exists from NetworkManager's first run, so also early in a later boot.
+const STATE_DIRECTORY: &str = "/var/lib/NetworkManager";
 const SHARING_START_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -31,6 +33,7 @@ pub struct SharedLinks {
     /// Each interface with each of its IPv4 addresses and on-link routes.
     links: BTreeMap<(String, IpNet), Sharing>,
     guest_bridges: BTreeSet<String>,
+    has_network_manager: bool,
 }
 
 impl SharedLinks {
@@ -45,10 +48,12 @@ impl SharedLinks {
             watch: FileWatch::of_entries(directory),
             links: links_of(interfaces).map(|it| (it, Sharing::Off)).collect(),
             guest_bridges: BTreeSet::new(),
+            has_network_manager: false,
         }
     }
 
     pub fn update(&mut self, interfaces: &Interfaces) {
+        self.has_network_manager = Path::new(STATE_DIRECTORY).exists();
         let files = fs::read_dir(&self.directory).into_iter().flatten().flatten();
         let files = BTreeSet::from_iter(files.filter_map(|it| it.file_name().into_string().ok()));
         let new = Sharing::UnknownUntil(Instant::now() + SHARING_START_TIMEOUT);
@@ -76,6 +81,11 @@ impl SharedLinks {
                 ended.for_each(|it| *it = Sharing::Off);
             }
         }
+    }
+
+    /// Returns true if an interface that is not [`Self::unshared`] may become a hotspot at any moment.
+    pub fn has_network_manager(&self) -> bool {
+        self.has_network_manager
     }
 
     pub fn unshared(&self) -> BTreeSet<&str> {
