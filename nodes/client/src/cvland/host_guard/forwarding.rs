@@ -1,14 +1,12 @@
 //! Renders the rules that keep other hosts from getting this machine's access through masquerading, as the clients of a
 //! hotspot would. No I/O.
 
-use super::rules::{FORWARDED, GuardRules, NOT_FORWARDED};
+use super::rules::{FORWARDED, GuardRules, NOT_FORWARDED, UNSHARED};
 use super::syntax::{accept_on, chain, family, quoted};
 use ipnet::IpNet;
 
 /// The containers of systemd-nspawn, which are on no bridge.
 const NSPAWN_INTERFACES: &str = "ve-*";
-/// The set of interfaces that are known to be no hotspot.
-pub(super) const UNSHARED: &str = "unshared";
 
 impl GuardRules<'_> {
     /// Renders a script that fills [`UNSHARED`]. Unlike new rules, it keeps the record of packets that bypassed the tunnel.

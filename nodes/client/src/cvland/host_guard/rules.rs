@@ -2,7 +2,6 @@
 //!
 //! One `ct` expression makes the kernel track all connections of the host, so the filter uses one only if it does so anyway.
 
-use super::forwarding::UNSHARED;
 use super::replies::{ReplyRules, ReplyState};
 use super::syntax::{accept_on, chain, family};
 use crate::cvland::dns::is_user_defined_bridge;
@@ -33,6 +32,8 @@ pub(super) const DROPPED: &str = "dropped";
 pub(super) const FORWARDED: &str = "forwarded";
 /// The same for the connections that were dropped instead.
 pub(super) const NOT_FORWARDED: &str = "not_forwarded";
+/// The set of interfaces that are known to be no hotspot.
+pub(super) const UNSHARED: &str = "unshared";
 
 /// The part of the daemon's state that the rules depend on.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
