@@ -192,7 +192,7 @@ pub(crate) const REACH: &[Parameter] = &[
     flag("asApproved", "Lists the access that the node will have once it is approved."),
     Parameter::new(
         "by",
-        Kind::OneOf(&["node", "user"]),
+        Kind::OneOf(&["node", "user", ""]),
         "With `user`, lists users instead of their machines, including users who have no machine yet.",
     ),
 ];
@@ -209,7 +209,7 @@ const RESPONDER: Parameter = text("to", "The responder, in the same form as `fro
 const INVOLVING: Parameter = text("involving", "Either end, in the same form as `from`.");
 const VERDICT: Parameter = Parameter::new(
     "verdict",
-    Kind::OneOf(&["allow", "deny"]),
+    Kind::OneOf(&["allow", "deny", ""]),
     "Selects allowed or denied conversations.",
 );
 const RULE: Parameter = text("rule", "Selects the conversations that a rule decided, by its name.");
@@ -225,7 +225,7 @@ pub(crate) const FLOWS: &[Parameter] = &[
     RULE,
     Parameter::new(
         "sort",
-        Kind::OneOf(&["last", "connections", "bytes"]),
+        Kind::OneOf(&["last", "connections", "bytes", ""]),
         "The field to sort by, in descending order; `last` by default.",
     ),
     LIMIT,
@@ -233,8 +233,11 @@ pub(crate) const FLOWS: &[Parameter] = &[
 ];
 pub(crate) const FLOW_GRAPH: &[Parameter] =
     &[FLOWS_SINCE, WINDOW_UNTIL, INITIATOR, RESPONDER, INVOLVING, PORT, VERDICT, RULE, GROUP_BY];
-const GROUP_BY: Parameter =
-    Parameter::new("by", Kind::OneOf(&["tag", "group", "user", "node"]), "How nodes are grouped.");
+const GROUP_BY: Parameter = Parameter::new(
+    "by",
+    Kind::OneOf(&["tag", "group", "user", "node", ""]),
+    "How nodes are grouped; `tag` by default.",
+);
 pub(crate) const POLICY_GRAPH: &[Parameter] = &[
     text("from", "The only source: a selector without `+`, such as `group:dba`."),
     text("to", "The only destination, in the same form as `from`."),

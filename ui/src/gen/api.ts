@@ -884,11 +884,11 @@ export const domainUpdate: Operation<{ tenant: string; domain: string; confirmWi
   { method: "PATCH", path: "/tenants/{tenant}/domains/{domain}", defaults: DNS_DOMAIN };
 
 /** Lists the recorded conversations. */
-export const flowList: Operation<{ tenant: string; since?: string; until?: string; from?: string; to?: string; involving?: string; port?: string; verdict?: "allow" | "deny"; rule?: string; sort?: "last" | "connections" | "bytes"; limit?: number | string; cursor?: string }, never, FlowList> =
+export const flowList: Operation<{ tenant: string; since?: string; until?: string; from?: string; to?: string; involving?: string; port?: string; verdict?: "allow" | "deny" | ""; rule?: string; sort?: "last" | "connections" | "bytes" | ""; limit?: number | string; cursor?: string }, never, FlowList> =
   { method: "GET", path: "/tenants/{tenant}/flows", defaults: FLOW_LIST, itemDefaults: FLOW };
 
 /** Sums the recorded conversations by tag, group, user or node. */
-export const flowGraphGet: Operation<{ tenant: string; since?: string; until?: string; from?: string; to?: string; involving?: string; port?: string; verdict?: "allow" | "deny"; rule?: string; by?: "tag" | "group" | "user" | "node" }, never, FlowGraph> =
+export const flowGraphGet: Operation<{ tenant: string; since?: string; until?: string; from?: string; to?: string; involving?: string; port?: string; verdict?: "allow" | "deny" | ""; rule?: string; by?: "tag" | "group" | "user" | "node" | "" }, never, FlowGraph> =
   { method: "GET", path: "/tenants/{tenant}/flows/graph", defaults: FLOW_GRAPH };
 
 /** Lists a tenant's gateways. */
@@ -1056,11 +1056,11 @@ export const policyExplain: Operation<{ tenant: string; from: string; to: string
   { method: "GET", path: "/tenants/{tenant}/policy/explain", defaults: POLICY_EXPLANATION };
 
 /** Sums the access that the policy gives by tag, group, user or node. */
-export const policyGraphGet: Operation<{ tenant: string; from?: string; to?: string; port?: string; rule?: string; by?: "tag" | "group" | "user" | "node"; allUsers?: boolean }, never, PolicyGraph> =
+export const policyGraphGet: Operation<{ tenant: string; from?: string; to?: string; port?: string; rule?: string; by?: "tag" | "group" | "user" | "node" | ""; allUsers?: boolean }, never, PolicyGraph> =
   { method: "GET", path: "/tenants/{tenant}/policy/graph", defaults: POLICY_GRAPH };
 
 /** Sums the access that a draft policy would add and remove. */
-export const policyGraphPreview: Operation<{ tenant: string; from?: string; to?: string; port?: string; rule?: string; by?: "tag" | "group" | "user" | "node"; allUsers?: boolean }, PolicySetRequest, PolicyGraph> =
+export const policyGraphPreview: Operation<{ tenant: string; from?: string; to?: string; port?: string; rule?: string; by?: "tag" | "group" | "user" | "node" | ""; allUsers?: boolean }, PolicySetRequest, PolicyGraph> =
   { method: "POST", path: "/tenants/{tenant}/policy/graph/preview", defaults: POLICY_GRAPH };
 
 /** Reports the access that a draft policy would add and remove. */
@@ -1080,7 +1080,7 @@ export const policyUsageGet: Operation<{ tenant: string; since?: string; until?:
   { method: "GET", path: "/tenants/{tenant}/policy/usage", defaults: POLICY_USAGE };
 
 /** Lists the destinations of a source, or the sources of a destination. */
-export const policyWho: Operation<{ tenant: string; limit?: number | string; cursor?: string; from?: string; to?: string; port?: string; ssh?: string; asApproved?: boolean; by?: "node" | "user" }, never, PolicyReachList> =
+export const policyWho: Operation<{ tenant: string; limit?: number | string; cursor?: string; from?: string; to?: string; port?: string; ssh?: string; asApproved?: boolean; by?: "node" | "user" | "" }, never, PolicyReachList> =
   { method: "GET", path: "/tenants/{tenant}/policy/who", defaults: POLICY_REACH_LIST, itemDefaults: POLICY_REACH };
 
 /** Lists a tenant's identity providers. */
