@@ -74,8 +74,9 @@ fn applied(event: &Event) -> Option<&v1::ChangeApplied> {
     }
 }
 
-/// The deletion of a node or user, from feature level 13. No event reports that it leaves its groups.
+/// The deletion of a node or user, from feature level 13.
 struct Departure {
+    /// No event reports that a node leaves its groups. No revert restores a user's memberships.
     groups: Vec<Arc<Group>>,
     /// The deletion cancels a creation that has no edit of its own.
     is_new: bool,
@@ -94,16 +95,8 @@ impl Departure {
                 let is_new = is_unlisted && deferred_creation(ledger, node).is_some();
                 Some(Self { groups, is_new })
             }
-            Body::User(v1::UserEvent { kind: Some(user_event::Kind::Deleted(e)) }) => {
-                let id = UserId::of(&e.user_id);
-                // The files may still have a membership that a command has ended.
-                let is_edited = |group: &Group| {
-                    let slot = Slot::named(ResourceKind::Group, &group.name);
-                    !slot.stack(&tenant.ledger, &Part::member("users", id)).is_empty()
-                };
-                let groups = groups
-                    .filter(|it| it.source.is_none() && (it.users.contains(&id) || is_edited(it)));
-                Some(Self { groups: groups.cloned().collect(), is_new: false })
+            Body::User(v1::UserEvent { kind: Some(user_event::Kind::Deleted(_)) }) => {
+                Some(Self { groups: Vec::new(), is_new: false })
             }
             _ => None,
         }
@@ -268,28 +261,39 @@ impl<'a> Recorder<'a> {
     }
 
     /// A reference without an event names a value of a creation that the files do not manage. It becomes an edit of its own.
-    /// In [`Slot::REPOSITORIES`], it stores a document's fingerprint.
     fn acknowledge(&mut self, reference: &v1::LedgerReference) {
         let key = EntryKey::from_reference(reference).filter(|it| it.kind == EntryKind::Drifted);
         let Some(key) = key else { return };
+        let parsed = Slot::parse_subject(&key.subject);
+        if parsed.as_ref().is_some_and(|(slot, _)| *slot == Slot::REPOSITORIES) {
+            return self.update_fingerprints(key, Seq(reference.seq));
+        }
         if reference.seq > 0 {
             return self.ledger.remove(&key);
         }
-        let Some((slot, part)) = Slot::parse_subject(&key.subject) else { return };
-        if slot == Slot::REPOSITORIES {
-            self.remove(slot.stack(self.ledger, &part));
-            let mut stored = Vec::from_iter(slot.entries(self.ledger).cloned());
-            stored.sort_by_key(|it| it.seq);
-            stored.truncate(stored.len().saturating_sub(FINGERPRINTS_MAX - 1));
-            self.remove(stored);
-            let time_ms = time_ms(self.event);
-            return self.insert(Entry { time_ms, ..Entry::new(key, Seq(self.event.seq)) });
-        }
+        let Some((slot, _)) = parsed else { return };
         let resource = slot.subject(&Part::Existence);
         let creation = self.ledger.get(&EntryKind::Drifted.key(resource, &key.detail));
         if let Some(creation) = creation.filter(|_| self.ledger.get(&key).is_none()) {
             self.insert(Entry { key, ..Entry::clone(creation) });
         }
+    }
+
+    /// Removes the fingerprint that this event has stored. Without an event, it stores the key as one.
+    fn update_fingerprints(&mut self, key: EntryKey, seq: Seq) {
+        let mut stored = Vec::from_iter(Slot::REPOSITORIES.entries(self.ledger).cloned());
+        if seq > Seq(0) {
+            stored.retain(|it| it.seq == seq);
+            return self.remove(stored);
+        }
+        let (equal, mut others): (Vec<_>, Vec<_>) =
+            stored.into_iter().partition(|it| it.key.subject == key.subject);
+        self.remove(equal);
+        others.sort_by_key(|it| it.seq);
+        others.truncate(others.len().saturating_sub(FINGERPRINTS_MAX - 1));
+        self.remove(others);
+        let time_ms = time_ms(self.event);
+        self.insert(Entry { time_ms, ..Entry::new(key, Seq(self.event.seq)) });
     }
 
     /// Returns true if the event creates a node, and needs no edit of its own: see `new_devices.rs`.
@@ -309,14 +313,12 @@ impl<'a> Recorder<'a> {
         is_deferred
     }
 
-    /// A file may name a user in several places, and each place may belong to another repository. So the user's name gets an
-    /// edit for each of its groups. Any repository may name the user elsewhere, so the edit of the user's existence never
-    /// ends. Each repository agrees with it in [`Slot::REPOSITORIES`].
+    /// Any repository may name a deleted user, so the edit of that name never ends. Each repository agrees with it in
+    /// [`Slot::REPOSITORIES`].
     fn depart(&mut self, old: &Version, Departure { groups, is_new }: &Departure) {
         let is_user = old.slot.kind == ResourceKind::User;
-        // No revert restores a user.
         let member = Fields::default().with("nodes", &old.id);
-        for group in groups.iter().filter(|_| !is_user) {
+        for group in groups {
             self.update(
                 &Slot::named(ResourceKind::Group, &group.name),
                 &member,
@@ -332,10 +334,7 @@ impl<'a> Recorder<'a> {
         }
         if is_user {
             let slot = Slot::deleted_user(old.fields.text(Part::Name.field()));
-            let groups = groups.iter().map(|it| Part::member("groups", it.id));
-            for part in groups.chain([Part::Existence]) {
-                self.push(&slot, &part, vec![old.id.clone()]);
-            }
+            self.push(&slot, &Part::Existence, vec![old.id.clone()]);
         }
     }
 

@@ -14,6 +14,7 @@ use cvlan_proto::v1;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_saphyr::Spanned;
+use sha2::{Digest as _, Sha256};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::path::Path;
@@ -70,23 +71,34 @@ fn as_invalid(failure: Failure) -> Failure {
     }
 }
 
-/// Counts the arguments of each type, which tells all of a repository from some of its files. Their names would differ
-/// between two checkouts. A directory's files count as that directory if there are several, and none is missing.
-pub fn input_label(arguments: &[String]) -> String {
-    let mut directories = arguments.iter().filter(|it| is_directory(it)).count();
-    let mut files = 0;
-    let mut by_directory = BTreeMap::<_, usize>::new();
-    for file in arguments.iter().filter(|it| *it != "-" && !is_directory(it)) {
-        *by_directory.entry(Path::new(".").join(file).with_file_name("")).or_default() += 1;
-    }
-    for (directory, count) in by_directory {
-        match count > 1 && yaml_files(&directory).is_ok_and(|all| all.len() <= count) {
-            true => directories += 1,
-            false => files += count,
+/// Identifies the arguments by their number and a hash of their names, without the paths of a checkout. A directory's files
+/// count as that directory if there are several, and none is missing. `None` if one is a pipe, which could carry anything.
+pub fn input_label(arguments: &[String]) -> Option<String> {
+    let mut directories = Vec::new();
+    let mut by_directory = BTreeMap::<_, Vec<_>>::new();
+    for argument in arguments {
+        let path = Path::new(".").join(argument);
+        if is_directory(argument) {
+            directories.push(path.canonicalize().ok()?);
+        } else if argument != "-" && path.is_file() && !path.starts_with("/dev") {
+            by_directory.entry(path.with_file_name("")).or_default().push(path);
+        } else {
+            return None;
         }
     }
-    let stdin = if arguments.iter().any(|it| it == "-") { "-stdin" } else { "" };
-    format!("{directories}-directories-{files}-files{stdin}")
+    let mut files = Vec::new();
+    for (directory, paths) in by_directory {
+        match paths.len() > 1 && yaml_files(&directory).is_ok_and(|it| it.len() <= paths.len()) {
+            true => directories.push(directory.canonicalize().ok()?),
+            false => files.extend(paths),
+        }
+    }
+    let mut names =
+        Vec::from_iter(directories.iter().chain(&files).filter_map(|it| it.file_name()));
+    names.sort();
+    let hash = Sha256::digest(names.join("/".as_ref()).as_encoded_bytes());
+    let hash = u64::from_be_bytes(*hash.first_chunk()?);
+    Some(format!("{}d{}f-{hash:016x}", directories.len(), files.len()))
 }
 
 fn is_directory(argument: &str) -> bool {

@@ -59,8 +59,8 @@ struct Input {
     /// Discard the edits of these events, which --fail-on-drift has listed. Put this option after the files
     #[arg(long, value_name = "EVENT", num_args = 1.., value_delimiter = ',', requires = "fail_on_drift")]
     overwrite: Vec<u64>,
-    /// Name this set of files. Only files with the same label can then free a deleted user's name for it. By default,
-    /// the label is the number of files and directories
+    /// Name this set of files, if the arguments do not. An apply without a deleted user's name frees that name for the
+    /// same files
     #[arg(long, value_name = "NAME", requires = "fail_on_drift")]
     input_label: Option<String>,
     /// Fail if more than N pairs of machines lose access
@@ -133,7 +133,7 @@ impl Input {
             None => {
                 let (settings, sources) = parse(&sources)?;
                 let prune = if self.prune { sources.pruned_sections()? } else { Vec::new() };
-                let label = self.input_label.unwrap_or_else(|| input_label(&self.files));
+                let label = self.input_label.or_else(|| input_label(&self.files));
                 let overwrite = Vec::from_iter(self.overwrite.iter().map(u64::to_string));
                 (
                     v1::ApplyRequest {
@@ -144,7 +144,7 @@ impl Input {
                         refuse_unchecked: self.safeguards.refuse_unchecked(),
                         fail_on_drift: self.fail_on_drift.then_some(true),
                         overwrite: (!overwrite.is_empty()).then(|| overwrite.into()),
-                        input_label: self.fail_on_drift.then_some(label),
+                        input_label: label.filter(|_| self.fail_on_drift),
                         accept_machines: self.accept_machines.then_some(true),
                         renumber: self.renumber.then_some(true),
                         ..Default::default()

@@ -3,7 +3,7 @@
 //! A document agrees only about the settings that it manages, so one repository never ends the drift of another.
 
 use super::exists;
-use super::repository;
+use super::repository::History;
 use super::reused_names::{former_slot, occupant};
 use crate::document::entries::{Entries, EntryId, entries_of, route_key};
 use crate::document::export::node_name_by_id;
@@ -65,7 +65,7 @@ pub(in crate::document) fn acknowledge(
     let mut agreed = Vec::from_iter(agreed.take(AGREED_MAX));
     // Only a checked plan shows that the document names no deleted user.
     if planner.fails_on_drift() {
-        agreed.extend(repository::agree(planner, settings, |kind| scope.has_section(kind)));
+        agreed.extend(History::new(planner, settings).record());
     }
     if agreed.is_empty()
         && planner.new_devices.is_none()
@@ -152,11 +152,12 @@ impl<'p> Scope<'p> {
             return !self.predecessors.contains_key(id);
         }
         match &edit.slot.identity {
-            Identity::DeletedUser(_) => return self.manages_deletion(&edit.part),
             Identity::Forgotten => {
                 return planner.overwritable.iter().any(|it| it.contains(&edit.event));
             }
-            Identity::NewDevices | Identity::Repositories => return false,
+            Identity::DeletedUser(_) | Identity::NewDevices | Identity::Repositories => {
+                return false;
+            }
             _ if kind == ResourceKind::Servers => {
                 return self.listed.contains_key(&(kind, field.to_owned()));
             }
@@ -212,30 +213,6 @@ impl<'p> Scope<'p> {
         };
         self.incomplete.contains(&(id.clone(), edit.part.field().to_owned()))
             && edit.replaced().is_none_or(|it| ids_in(it).into_iter().any(is_unmatched))
-    }
-
-    fn lists(&self, kind: ResourceKind) -> bool {
-        self.listed.range((kind, String::new())..).next().is_some_and(|(it, _)| it.0 == kind)
-    }
-
-    /// A request does not show an empty section. A document with CVLANs and the policy counts as all of its repository.
-    fn has_section(&self, kind: ResourceKind) -> bool {
-        let is_whole =
-            self.lists(ResourceKind::Cvlan) && self.complete.contains(&ResourceKind::Rule);
-        // With `prune`, files without any entry still have the section, but nothing to recognise them by.
-        !self.listed.is_empty() && (is_whole || self.lists(kind) || self.complete.contains(&kind))
-    }
-
-    /// Only a checked plan shows that the document does not name the deleted user: see `outdated.rs`.
-    fn manages_deletion(&self, part: &Part) -> bool {
-        let planner = self.planner;
-        let Part::Member(_, group) = part else { return false };
-        let lists_users = |key| {
-            self.listed.get(&(ResourceKind::Group, key)).is_some_and(|it| it.get("users").is_some())
-        };
-        planner.fails_on_drift()
-            && planner.shows_users
-            && key_by_id(planner.tenant(), ResourceKind::Group, group).is_none_or(lists_users)
     }
 
     /// The tags, members and description of a created node or group that its entry omits.

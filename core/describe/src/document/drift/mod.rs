@@ -2,6 +2,7 @@
 //! the tenant. `cvlan_core::settings::drift` records those changes.
 
 mod agreement;
+mod fingerprint;
 mod lines;
 mod outdated;
 #[cfg(test)]
@@ -133,7 +134,7 @@ pub(super) fn check(
     if let Some((event, name)) = deletion {
         rejection.detail += &format!(
             "; event {event} deleted user {name}, so overwriting it gives that user's entries to the next user with the name. \
-             An apply frees the name too, if it lacks nothing else that these files list"
+             To free the name instead, first apply the same files without it"
         );
     }
     if let Some(edit) = forgotten.iter().find(|it| !is_named(it)) {

@@ -5,7 +5,7 @@
 //! the corrected document, so that one report has all edits, and its lines need copying only once.
 
 use super::exists;
-use super::repository::{Agreement, user_of};
+use super::repository::{History, user_of};
 use crate::document::entries::{Entries, EntryId, entries_of, with_entries};
 use crate::document::export::{export, owner_name};
 use crate::document::nodes::names_owner;
@@ -43,7 +43,7 @@ pub(in crate::document) fn correct(
         planner,
         named,
         submitted: settings,
-        agreements: OnceCell::new(),
+        history: OnceCell::new(),
         entries: entries_of(settings),
         corrections: Vec::new(),
     };
@@ -60,8 +60,8 @@ struct Corrector<'p> {
     planner: &'p Planner,
     named: &'p BTreeSet<u64>,
     submitted: &'p v1::Settings,
-    /// Only a document that names a deleted user needs them.
-    agreements: OnceCell<Vec<Agreement>>,
+    /// Only a document that names a deleted user needs it.
+    history: OnceCell<History<'p>>,
     entries: Entries,
     corrections: Vec<Correction>,
 }
@@ -87,8 +87,8 @@ impl Corrector<'_> {
                 continue;
             }
             let cause = self.last_edit(&Slot::node(node.cvlan, &node.name), &Part::Owner);
-            let deletions = self.deletions(wanted.owner(), &(ResourceKind::Node, name.clone()));
-            let cause = cause.into_iter().chain(deletions).max_by_key(|it| it.0);
+            let deletion = self.unagreed_deletion(wanted.owner(), ResourceKind::Node);
+            let cause = cause.into_iter().chain(deletion).max_by_key(|it| it.0);
             let path = Section::Nodes.entry(name).field("owner");
             // Without a handover, the entry may mean another node, and lines would give its access to this one.
             let mut tags = wanted.tags.clone().into_iter().flat_map(Vec::<String>::from);
@@ -224,31 +224,17 @@ impl Corrector<'_> {
 
     /// The deletion of the user with this name, unless the entry's repository has agreed with it, or overwrites it.
     fn deletion(&self, user: &str, id: &EntryId) -> Option<Cause> {
-        self.deletions(user, id).into_iter().find(|it| !self.named.contains(&it.0))
+        self.unagreed_deletion(user, id.0).filter(|it| !self.named.contains(&it.0))
     }
 
-    /// The edits of a user's deletion that concern an entry: see `Recorder::depart`.
-    fn deletions(&self, user: &str, (kind, key): &EntryId) -> Vec<Cause> {
-        let parts = match kind {
-            ResourceKind::Node => vec![Part::Existence],
-            // The plan is refused with the same error for every name.
-            _ if !self.planner.shows_users => Vec::new(),
-            ResourceKind::Group => {
-                let group = self.planner.tenant().group_find(key);
-                let own = group.map(|it| Part::member("groups", it.id));
-                own.into_iter().chain([Part::Existence]).collect()
-            }
-            _ => vec![Part::Existence],
-        };
-        let slot = Slot::deleted_user(user);
-        let is_agreed = |event| {
-            let all = self.agreements.get_or_init(|| Agreement::all(self.planner, self.submitted));
-            all.iter().any(|it| it.frees(user, event, *kind))
-        };
-        let edits = parts.iter().filter_map(|part| {
-            self.last_edit(&slot, part).filter(|it| *part != Part::Existence || !is_agreed(it.0))
-        });
-        edits.collect()
+    fn unagreed_deletion(&self, user: &str, kind: ResourceKind) -> Option<Cause> {
+        // Otherwise the plan is refused, with the same error for every name.
+        let is_visible = self.planner.shows_users || kind == ResourceKind::Node;
+        let cause = self.last_edit(&Slot::deleted_user(user), &Part::Existence);
+        cause.filter(|_| is_visible).filter(|(event, _)| {
+            let history = self.history.get_or_init(|| History::new(self.planner, self.submitted));
+            !history.frees(user, *event, kind)
+        })
     }
 
     /// The edit that took the id of a deleted node or user out of a rule. A plan skips such an id, unless it restricts access.

@@ -1,159 +1,161 @@
-//! Decides whether a document's repository has dropped a deleted user's name from its users, nodes, groups or policy.
+//! Decides whether a document's repository has been without a deleted user's name.
 //!
-//! After a deletion, each checked apply stores a *fingerprint* of its document, with the newest deletion. That apply has shown
-//! that its document names no deleted user. It speaks for a later document only if it had all of the same repository:
+//! Each checked apply stores a *fingerprint* of its document. It is of the same repository as a later document if that has one
+//! of its *witnesses*. Those are a few settings, and each setting is managed in only one repository.
 //!
-//! - Both have the same `inputLabel`.
-//! - The later document has one of its *witnesses*. Those are a few settings, and each setting is managed in only one repository.
-//! - The later document lists no resource that it left out, other than new ones and that user's own.
-//!
-//! A document that lacks a section has only weak witnesses for it. They count only for a document whose section has nothing but
-//! deleted names, because dropping those leaves no section in the request either.
+//! The last apply of the same files decides, which is the one with the same `inputLabel`. Without one, any apply counts that
+//! has left out nothing else, and so was more than a part of the files.
 
 use super::agreement::Scope;
+use super::fingerprint::{Fingerprint, Item, StoredApply};
 use crate::document::dns::listed_names;
 use crate::document::entries::{Entries, EntryId, entries_of};
 use crate::document::export::export;
 use crate::document::planner::Planner;
+use crate::document::references::all_terms;
+use cvlan_core::rules::LEVEL_13;
 use cvlan_core::settings::ResourceKind;
 use cvlan_core::settings::drift::{DriftEntry, Identity, Part, Slot};
 use cvlan_proto::v1::{self, LedgerReference};
 use serde_json::Value;
-use sha2::{Digest as _, Sha256};
-use std::collections::BTreeSet;
-use std::fmt;
+use std::cell::OnceCell;
+use std::rc::Rc;
 
-/// The sections that name users.
-const SECTIONS: [ResourceKind; 4] =
-    [ResourceKind::User, ResourceKind::Node, ResourceKind::Group, ResourceKind::Policy];
-/// Maximum number of witnesses that an apply stores for a section. The next commit has to keep one of them.
-const WITNESSES_MAX: usize = 8;
-/// The witness for the whole policy. Most others are `KIND/KEY#FIELD`, where an empty field means an entry without settings.
-const POLICY: &str = "policy";
-/// The witness of a document without any entry. Every document has it.
-const EMPTY: &str = "empty";
+/// Maximum number of witnesses of a document. The next commit has to keep one of them.
+const WITNESSES_MAX: usize = 16;
 /// These fields only identify a resource or a revocation, so several repositories may state them.
 const REFERENCES: [&str; 5] = ["was", "owner", "subject", "seen", "alsoSeen"];
-
-/// The hashes of a document's entries, and of the witnesses of each section. The ledger has each as eight hexadecimal digits.
-struct Fingerprint(BTreeSet<u32>);
-
-impl Fingerprint {
-    fn parse(text: &str) -> Self {
-        let hashes = text.as_bytes().chunks(8).filter_map(|it| str::from_utf8(it).ok());
-        Self(hashes.filter_map(|it| u32::from_str_radix(it, 16).ok()).collect())
-    }
-}
-
-impl fmt::Display for Fingerprint {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.iter().try_for_each(|it| write!(f, "{it:08x}"))
-    }
-}
-
-fn hash(text: &str) -> u32 {
-    Sha256::digest(text).first_chunk().map_or(0, |it| u32::from_be_bytes(*it))
-}
-
-/// The lowest bit keeps the many entries from passing for witnesses.
-fn entry_hash((kind, key): &EntryId) -> u32 {
-    hash(&format!("{}/{key}", kind.as_str())) & !1
-}
-
-fn witness_hash(section: ResourceKind, has_section: bool, witness: &str) -> u32 {
-    hash(&format!("{}{} {witness}", if has_section { "" } else { "no-" }, section.as_str())) | 1
-}
-
-fn witness_of((kind, key): &EntryId, field: &str) -> String {
-    format!("{}/{key}#{field}", kind.as_str())
-}
 
 /// The user whom an entry describes, or who owns its node.
 pub(super) fn user_of<'e>((kind, key): &'e EntryId, entry: &'e Value) -> Option<&'e str> {
     if *kind == ResourceKind::User { Some(key) } else { entry.get("owner").and_then(Value::as_str) }
 }
 
-/// An earlier apply, compared with the planned document.
-pub(super) struct Agreement {
-    /// The event of the newest deletion before it.
-    deletion: u64,
-    /// The sections for which the document has one of its witnesses.
-    sections: Vec<ResourceKind>,
-    /// The user of each resource that it left out.
-    left_out: BTreeSet<Option<String>>,
+/// A stored apply, compared with the planned document.
+struct Earlier {
+    apply: StoredApply,
+    /// The document has one of its witnesses.
+    is_same_repository: bool,
+    has_same_files: bool,
+    has_common_entry: bool,
+    /// The document's entries that it lacked.
+    absent: OnceCell<Vec<Rc<Resource>>>,
 }
 
-impl Agreement {
-    pub fn all(planner: &Planner, settings: &v1::Settings) -> Vec<Self> {
-        let document = Document::new(planner, settings);
-        let resources = document.resources();
-        let stated = SECTIONS.map(|it| (it, document.stated_witnesses(it)));
-        let compare = |(record, Fingerprint(hashes)): (DriftEntry, Fingerprint)| {
-            let sections = stated.iter().filter(|(_, it)| !it.is_disjoint(&hashes));
-            let older = resources.iter().filter(|it| it.created_ms <= record.entry.time_ms);
-            let left_out = older.filter(|it| !hashes.contains(&it.hash));
-            Self {
-                deletion: record.event,
-                sections: sections.map(|it| it.0).collect(),
-                left_out: left_out.map(|it| it.user.map(str::to_owned)).collect(),
+impl Earlier {
+    /// Returns true if it named the user whom the event has deleted.
+    fn named(&self, user: &str, deletion: u64) -> bool {
+        self.apply.deletion < deletion && self.apply.fingerprint.has(Item::User(user))
+    }
+}
+
+/// The checked applies before a document, the oldest first.
+pub(super) struct History<'d> {
+    document: Document<'d>,
+    applies: Vec<Earlier>,
+    resources: OnceCell<Vec<Rc<Resource>>>,
+}
+
+impl<'d> History<'d> {
+    pub fn new(planner: &'d Planner, settings: &'d v1::Settings) -> Self {
+        let document = Document { planner, settings, entries: entries_of(settings) };
+        let witnesses = Fingerprint::from_iter(document.witnesses().chain([Item::Nothing]));
+        let entries = Fingerprint::from_iter(document.entries.keys().map(Item::Entry));
+        let label = &planner.input_label;
+        let applies = StoredApply::all(&planner.original.ledger).into_iter().map(|apply| {
+            let is_same_repository = apply.fingerprint.intersects(&witnesses);
+            Earlier {
+                is_same_repository,
+                has_same_files: is_same_repository && !label.is_empty() && apply.label == *label,
+                has_common_entry: is_same_repository || apply.fingerprint.intersects(&entries),
+                absent: OnceCell::new(),
+                apply,
+            }
+        });
+        Self { applies: applies.collect(), document, resources: OnceCell::new() }
+    }
+
+    /// Returns true if entries of this kind may use the name of the user whom the event has deleted.
+    pub fn frees(&self, user: &str, deletion: u64, kind: ResourceKind) -> bool {
+        let is_stale = |it: &&Earlier| it.has_common_entry && it.named(user, deletion);
+        let later = self.applies.iter().rev().take_while(|it| !is_stale(it));
+        // For a caller who may not list users, a plan checks only the owners of nodes.
+        let is_checked =
+            |it: &&Earlier| kind == ResourceKind::Node || it.apply.fingerprint.has(Item::AllUsers);
+        let mut later = later.filter(|it| it.is_same_repository).filter(is_checked);
+        if self.applies.iter().any(|it| it.has_same_files) {
+            return later.any(|it| it.has_same_files);
+        }
+        let stale = self.applies.iter().filter(is_stale).filter(|it| it.is_same_repository);
+        let stale = Vec::from_iter(stale.map(|it| &it.apply.fingerprint));
+        later.any(|it| self.had_all_files(it, user, &stale))
+    }
+
+    /// Returns true if the apply lacked only the user's own entries, and those that the files have gained since. `stale` has
+    /// the versions of the files that named the user. Without any, each older resource may have been in the files.
+    fn had_all_files(&self, earlier: &Earlier, user: &str, stale: &[&Fingerprint]) -> bool {
+        let apply = &earlier.apply;
+        let was_in_files = |resource: &Resource| {
+            let is_older = resource.created_ms.is_some_and(|it| it <= apply.time_ms);
+            let was_listed = || stale.iter().any(|it| it.has(Item::Entry(&resource.id)));
+            match stale.is_empty() {
+                true => is_older,
+                false => (is_older || resource.is_awaitable) && was_listed(),
             }
         };
-        fingerprints(planner).into_iter().map(compare).collect()
+        let absent = earlier.absent.get_or_init(|| {
+            let all = self.resources.get_or_init(|| self.document.resources());
+            all.iter().filter(|it| !apply.fingerprint.has(Item::Entry(&it.id))).cloned().collect()
+        });
+        has_same_shape(&apply.label, &self.document.planner.input_label)
+            && absent.iter().all(|it| it.user.as_deref() == Some(user) || !was_in_files(it))
     }
 
-    /// Returns true if an entry of this kind may use the name of the user whom the event has deleted.
-    pub fn frees(&self, user: &str, deletion: u64, kind: ResourceKind) -> bool {
-        let section = if kind.is_policy() { ResourceKind::Policy } else { kind };
-        self.deletion >= deletion
-            && self.sections.contains(&section)
-            && self.left_out.iter().all(|it| it.as_deref() == Some(user))
+    /// The references that store the document's fingerprint in place of its predecessor's, unless they would change nothing.
+    pub fn record(&self) -> Vec<LedgerReference> {
+        let planner = self.document.planner;
+        if planner.scratch.state.system.feature_level < LEVEL_13 {
+            return Vec::new();
+        }
+        let is_deletion = |it: &DriftEntry| matches!(it.slot.identity, Identity::DeletedUser(_));
+        let deletions = DriftEntry::all(&planner.original.ledger).filter(is_deletion);
+        let deletion = deletions.map(|it| it.event).max().unwrap_or(0);
+        let fingerprint = self.document.fingerprint();
+
+        let is_equal = |it: &StoredApply| {
+            it.label == planner.input_label
+                && it.deletion >= deletion
+                && it.fingerprint == fingerprint
+        };
+        let is_overtaken = |it: &Earlier| {
+            it.is_same_repository && !it.apply.fingerprint.names_only_users_of(&fingerprint)
+        };
+        let last = self.applies.iter().rfind(|it| is_equal(&it.apply) || is_overtaken(it));
+        if last.is_some_and(|it| is_equal(&it.apply)) {
+            return Vec::new();
+        }
+        let replaced = self.applies.iter().filter(|it| {
+            it.has_same_files && (planner.shows_users || !it.apply.fingerprint.has(Item::AllUsers))
+        });
+        let addition = fingerprint.addition(&planner.input_label, deletion);
+        replaced.map(|it| it.apply.removal()).chain([addition]).collect()
     }
 }
 
-/// The reference that records a checked document's agreement with every deletion so far, unless the ledger has it already.
-pub(super) fn agree(
-    planner: &Planner,
-    settings: &v1::Settings,
-    has_section: impl Fn(ResourceKind) -> bool,
-) -> Option<LedgerReference> {
-    let is_deletion = |it: &DriftEntry| matches!(it.slot.identity, Identity::DeletedUser(_));
-    let deletions = DriftEntry::all(&planner.original.ledger).filter(is_deletion);
-    let newest = deletions.map(|it| it.event).max()?;
-
-    let document = Document::new(planner, settings);
-    let mut hashes = BTreeSet::from_iter(document.entries.keys().map(entry_hash));
-    // For other callers, a plan checks only the owners of nodes.
-    for kind in SECTIONS.into_iter().filter(|it| planner.shows_users || *it == ResourceKind::Node) {
-        let is_strong = kind == ResourceKind::Policy || has_section(kind);
-        let chosen = document.best_witnesses(kind).into_iter();
-        hashes.extend(chosen.map(|it| witness_hash(kind, is_strong, &it)));
-    }
-    let is_stored =
-        fingerprints(planner).iter().any(|(old, it)| old.event >= newest && it.0 == hashes);
-    let part = Part::member(&record_field(planner), Fingerprint(hashes));
-    (!is_stored).then(|| Slot::REPOSITORIES.new_reference(&part, newest))
+/// A label begins with the number of files and directories. Without a label, that is unknown.
+fn has_same_shape(a: &str, b: &str) -> bool {
+    a.is_empty() || b.is_empty() || a.split('-').next() == b.split('-').next()
 }
 
-fn record_field(planner: &Planner) -> String {
-    format!("@{}", planner.input_label)
-}
-
-/// The stored fingerprints with the request's label.
-fn fingerprints(planner: &Planner) -> Vec<(DriftEntry, Fingerprint)> {
-    let own = record_field(planner);
-    let parse = |record: DriftEntry| {
-        let Part::Member(field, text) = &record.part else { return None };
-        (*field == own).then(|| Fingerprint::parse(text)).map(|it| (record, it))
-    };
-    Slot::REPOSITORIES.edits(&planner.original.ledger).into_iter().filter_map(parse).collect()
-}
-
-/// An entry that an earlier apply of the same files would have had, unless the resource is newer than that apply.
-struct Resource<'d> {
-    hash: u32,
-    /// 0 except for users and nodes. Other resources are new only until files have agreed with their creation.
-    created_ms: u64,
-    user: Option<&'d str>,
+/// An entry that an earlier apply of the same files may have had.
+struct Resource {
+    id: EntryId,
+    /// `None` if it does not exist yet. 0 except for users and nodes: other resources are new only until files have agreed
+    /// with their creation.
+    created_ms: Option<u64>,
+    /// No file creates or deletes it, so its entry stays in the files whether or not it exists.
+    is_awaitable: bool,
+    user: Option<String>,
 }
 
 struct Document<'d> {
@@ -162,11 +164,7 @@ struct Document<'d> {
     entries: Entries,
 }
 
-impl<'d> Document<'d> {
-    fn new(planner: &'d Planner, settings: &'d v1::Settings) -> Self {
-        Self { planner, settings, entries: entries_of(settings) }
-    }
-
+impl Document<'_> {
     /// Returns true for the entry of a deleted user, or of that user's node.
     fn is_of_deleted_user(&self, id: &EntryId, entry: &Value) -> bool {
         let ledger = &self.planner.original.ledger;
@@ -174,8 +172,7 @@ impl<'d> Document<'d> {
             .is_some_and(|it| !Slot::deleted_user(it).edits_of(ledger, &Part::Existence).is_empty())
     }
 
-    /// Omits the entries that the document creates, awaits or renames.
-    fn resources(&self) -> Vec<Resource<'_>> {
+    fn resources(&self) -> Vec<Rc<Resource>> {
         let planner = self.planner;
         let state = &planner.scratch.state;
         let mut existing = entries_of(&export(state, &planner.original, planner.shows_users));
@@ -189,8 +186,7 @@ impl<'d> Document<'d> {
             existing.contains_key(&(ResourceKind::Cvlan, cvlan.to_owned()))
         };
         let exists = |id| existing.contains_key(id) || names.contains_key(id) && has_cvlan(&id.1);
-        let entries = self.entries.iter().filter(|(id, _)| exists(id) && !new_keys.contains(id));
-        let resources = entries.map(|(id @ (kind, key), entry)| {
+        let resources = self.entries.iter().map(|(id @ (kind, key), entry)| {
             let created_ms = match kind {
                 ResourceKind::Node => planner.any_node_named(key).map(|it| it.created_ms),
                 ResourceKind::User => {
@@ -198,61 +194,54 @@ impl<'d> Document<'d> {
                 }
                 _ => None,
             };
-            Resource {
-                hash: entry_hash(id),
-                created_ms: created_ms.unwrap_or(0),
-                user: user_of(id, entry),
-            }
+            let is_machine = *kind == ResourceKind::Node && entry.get("key").is_none();
+            Rc::new(Resource {
+                id: id.clone(),
+                created_ms: (exists(id) && !new_keys.contains(id)).then(|| created_ms.unwrap_or(0)),
+                is_awaitable: (is_machine || *kind == ResourceKind::User)
+                    && !self.is_of_deleted_user(id, entry),
+                user: user_of(id, entry).map(str::to_owned),
+            })
         });
         resources.collect()
     }
 
-    /// Takes the best evidence that the document has. Two repositories rarely state a setting of the same user. They may well
-    /// repeat a CVLAN's settings, or list the same entry.
-    fn best_witnesses(&self, section: ResourceKind) -> Vec<String> {
-        let policy = self.settings.policy.as_ref().map(|_| POLICY.to_owned());
-        if section == ResourceKind::Policy {
-            return Vec::from_iter(policy);
-        }
-        // An outdated repository has the entry of a deleted user too.
-        let entries = self.entries.iter().filter(|(id, it)| {
-            !(id.0.is_policy() || id.0 == ResourceKind::User && self.is_of_deleted_user(id, it))
+    /// All witnesses by which the document can be recognised.
+    fn witnesses(&self) -> impl Iterator<Item = Item<'_>> {
+        let entries = self.entries.iter().filter(|(id, _)| !id.0.is_policy());
+        let settings = entries.flat_map(|(id, entry)| {
+            let fields = entry.as_object().into_iter().flat_map(|it| it.keys());
+            let mut fields = fields.filter(|it| !REFERENCES.contains(&it.as_str())).peekable();
+            let bare = fields.peek().is_none().then_some("");
+            fields.map(String::as_str).chain(bare).map(move |it| Item::Setting(id, it))
         });
-        let settings =
-            entries.clone().flat_map(|(id, it)| managed_fields(it).map(move |it| (id, it)));
-
-        let own =
-            settings.clone().filter(|(id, _)| id.0 == section).map(|(id, it)| witness_of(id, it));
-        let mut found = Vec::from_iter(policy.into_iter().chain(own).take(WITNESSES_MAX));
-        if found.is_empty() {
-            found.extend(settings.map(|(id, it)| witness_of(id, it)).take(WITNESSES_MAX));
-        }
-        if found.is_empty() {
-            found.extend(entries.map(|(id, _)| witness_of(id, "")).take(WITNESSES_MAX));
-        }
-        if found.is_empty() && self.entries.is_empty() {
-            found.push(EMPTY.to_owned());
-        }
-        found
+        self.settings.policy.iter().map(|_| Item::Policy).chain(settings)
     }
 
-    /// The hashes of all witnesses by which a section can be recognised.
-    fn stated_witnesses(&self, section: ResourceKind) -> BTreeSet<u32> {
-        let mut stated = vec![EMPTY.to_owned()];
-        stated.extend(self.settings.policy.as_ref().map(|_| POLICY.to_owned()));
-        for (id, entry) in &self.entries {
-            stated.extend(managed_fields(entry).map(|it| witness_of(id, it)));
-            stated.extend(managed_fields(entry).next().is_none().then(|| witness_of(id, "")));
-        }
-        let mut listed = self.entries.iter().filter(|(id, _)| id.0 == section);
-        let accepts_weak = listed.all(|(id, it)| self.is_of_deleted_user(id, it));
-        let weak =
-            stated.iter().filter(|_| accepts_weak).map(|it| witness_hash(section, false, it));
-        stated.iter().map(|it| witness_hash(section, true, it)).chain(weak).collect()
+    /// Takes the best evidence that the document has, from all over it.
+    fn best_witnesses(&self) -> Vec<Item<'_>> {
+        let weakness = |witness: &Item<'_>| match witness {
+            // An outdated repository has that entry too.
+            Item::Setting(id, _) if self.is_of_deleted_user(id, &self.entries[*id]) => 3,
+            // Two repositories may well list the same entry, or repeat a CVLAN's settings.
+            Item::Setting(_, "") => 2,
+            Item::Setting((ResourceKind::Cvlan, _), _) => 1,
+            _ => 0,
+        };
+        let Some(best) = self.witnesses().map(|it| weakness(&it)).min() else {
+            return vec![Item::Nothing];
+        };
+        let found = Vec::from_iter(self.witnesses().filter(|it| weakness(it) == best));
+        let step = found.len().div_ceil(WITNESSES_MAX);
+        found.into_iter().step_by(step).collect()
     }
-}
 
-fn managed_fields(entry: &Value) -> impl Iterator<Item = &String> + Clone {
-    let fields = entry.as_object().into_iter().flat_map(|it| it.keys());
-    fields.filter(|it| !REFERENCES.contains(&it.as_str()))
+    fn fingerprint(&self) -> Fingerprint {
+        let terms = Vec::from_iter(all_terms(&self.entries).map(|it| it.2));
+        let users = self.entries.iter().filter_map(|(id, it)| user_of(id, it));
+        let users = users.chain(terms.iter().filter_map(|it| it.strip_prefix("user:")));
+        let items = self.entries.keys().map(Item::Entry).chain(users.map(Item::User));
+        let is_checked = self.planner.shows_users.then_some(Item::AllUsers);
+        items.chain(self.best_witnesses()).chain(is_checked).collect()
+    }
 }

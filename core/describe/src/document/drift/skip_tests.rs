@@ -49,6 +49,11 @@ fn copy_lines(w: &mut World, files: &v1::Settings, events: &[u64]) -> v1::Settin
     files
 }
 
+/// A repository whose files have names, as `cvlanctl` sends it.
+fn labelled(label: &str, settings: &Value) -> v1::ApplyRequest {
+    v1::ApplyRequest { input_label: Some(label.to_owned()), ..repository(settings.clone()) }
+}
+
 /// Makes `n` a new machine with the name `web`.
 fn enrol_again(w: &mut World, n: u128) {
     let mut web = machine(n);
@@ -234,14 +239,14 @@ fn a_repository_agrees_with_a_deletion_only_for_itself() {
     for [named, dropped] in [
         [json!({"users": {"ann": {"role": "member"}, "eve": {}}}), json!({"users": {"eve": {}}})],
         [
-            json!({"users": {"ann": {"role": "member"}, "tom": {}}, "groups": ops}),
+            json!({"users": {"ann": {"role": "member"}, "bob": {}}, "groups": ops}),
             json!({"users": {"eve": {}}, "groups": ops}),
         ],
         [json!({"nodes": {"net/pc": pc, "net/web": web}}), json!({"nodes": {"net/web": web}})],
     ] {
         let mut w = office();
         w.ok(user_create(Some(1), 2, "bob", "basic"));
-        let [named, dropped] = [named, dropped].map(repository);
+        let [named, dropped] = [named, dropped].map(|it| labelled("1d-acme", &it));
         w.run(&named).unwrap();
         let deletion = delete_user(&w, "ann");
         let event = by_hand(&mut w, deletion);
@@ -323,10 +328,6 @@ fn files_may_drop_their_only_user_and_list_a_namesake() {
 
 #[test]
 fn a_single_file_frees_no_name_for_its_repository() {
-    let labelled = |label: &str, settings: &Value| v1::ApplyRequest {
-        input_label: Some(label.to_owned()),
-        ..repository(settings.clone())
-    };
     let sections = [
         ("users", "ann", json!({"role": "member"})),
         ("nodes", "net/pc", json!({"owner": "ann", "tags": ["admin"]})),
@@ -345,7 +346,7 @@ fn a_single_file_frees_no_name_for_its_repository() {
             let mut all = file.clone();
             all[section][key] = entry.clone();
             let all = labelled("directory", &all);
-            w.run(&labelled("directory", &file)).unwrap();
+            w.run(&all).unwrap();
             let deletion = delete_user(&w, "ann");
             let event = by_hand(&mut w, deletion);
 
@@ -367,7 +368,7 @@ fn a_single_file_frees_no_name_for_its_repository() {
     }
 }
 
-/// All requests have the same label, as with one generated file, standard input or an older `cvlanctl`.
+/// No request has a label, as with standard input or an older `cvlanctl`.
 #[test]
 fn a_part_of_the_files_frees_no_name_for_all_of_them() {
     let mentions = [
@@ -378,6 +379,7 @@ fn a_part_of_the_files_frees_no_name_for_all_of_them() {
     ];
     let omitted = [
         ("users", "eve", json!({})),
+        ("users", "tom", json!({})),
         ("nodes", "net/tv", json!({})),
         ("groups", "ops", json!({})),
         ("cvlans", "net", json!({})),
@@ -394,16 +396,26 @@ fn a_part_of_the_files_frees_no_name_for_all_of_them() {
         "groups": {"other": {"users": []}},
         "policy": {},
     });
-    for (mention, omitted) in mentions.iter().flat_map(|a| omitted.iter().map(move |b| (a, b))) {
+    let cases = mentions.iter().flat_map(|a| omitted.iter().map(move |b| (a, b)));
+    for ((mention, omitted), has_fingerprint) in cases.flat_map(|it| [(it, true), (it, false)]) {
+        // Only a fingerprint shows that the files have awaited a user.
+        if omitted.1 == "tom" && !has_fingerprint {
+            continue;
+        }
         let mut w = office();
         w.ok(user_create(Some(1), 2, "bob", "basic"));
         // A name that was used again is like any other.
         w.ok(user_create(Some(1), 5, "eve", "basic"));
         w.ok(delete_user(&w, "eve"));
         w.ok(user_create(Some(1), 4, "eve", "basic"));
-        let dropped = with(&part, omitted);
+        let mut dropped = with(&part, omitted);
         let stale = repository(with(&dropped, mention));
-        w.run(&repository(dropped.clone())).unwrap();
+        if has_fingerprint {
+            w.run(&stale).unwrap();
+            dropped["groups"]["dba"] = json!({"users": []});
+        } else {
+            w.run(&request(dropped.clone(), &[])).unwrap();
+        }
         let deletion = delete_user(&w, "ann");
         let event = by_hand(&mut w, deletion);
 
@@ -439,6 +451,99 @@ fn the_commit_that_uses_a_name_again_may_also_add_remove_and_rename_entries() {
     let users = json!({"ann": {"role": "member"}, "eve": {"role": "member"}, "tom": {}});
     let groups = json!({"dba": {"users": ["ann"]}, "oncall": {"was": "ops"}});
     assert_eq!(drift(&mut w, &files(users, groups)), NONE);
+}
+
+/// The labels of three commits: the same files, none, an upgraded `cvlanctl`, and files with temporary names.
+const LABELS: [[&str; 3]; 4] = [["1d-a"; 3], [""; 3], ["", "", "1d-a"], ["1f-a", "1f-b", "1f-c"]];
+
+#[test]
+fn files_may_drop_a_name_before_its_user_is_deleted() {
+    for (labels, [named, dropped]) in LABELS.iter().flat_map(|a| places().map(|b| (a, b))) {
+        let mut w = office();
+        w.ok(user_create(Some(1), 2, "bob", "basic"));
+        w.run(&labelled(labels[0], &dropped)).unwrap();
+        w.run(&labelled(labels[0], &named)).unwrap();
+        let mut stale = w.clone();
+        w.run(&labelled(labels[1], &dropped)).unwrap();
+        let reused = labelled(labels[2], &named);
+
+        let [_, event] = [&mut w, &mut stale].map(|w| {
+            let deletion = delete_user(w, "ann");
+            let event = by_hand(w, deletion);
+            w.ok(user_create(Some(1), 3, "ann", "basic"));
+            w.restart();
+            event
+        });
+        assert_eq!(drift(&mut w, &reused), NONE, "{labels:?} {named}");
+        assert_eq!(drift(&mut stale, &reused), [event], "{labels:?} {named}");
+    }
+}
+
+#[test]
+fn the_commit_that_uses_a_name_again_may_list_older_users() {
+    let named = json!({"users": {"ann": {"role": "member"}}, "policy": {}});
+    let exported =
+        json!({"users": {"ann": {"role": "member"}, "bob": {}, "tom": {}}, "policy": {}});
+    for labels in LABELS {
+        let mut w = office();
+        w.ok(user_create(Some(1), 2, "bob", "basic"));
+        w.run(&labelled(labels[0], &named)).unwrap();
+        w.ok(delete_user(&w, "ann"));
+        w.run(&labelled(labels[1], &json!({"policy": {}}))).unwrap();
+        assert_eq!(drift(&mut w, &labelled(labels[2], &exported)), NONE, "{labels:?}");
+    }
+}
+
+#[test]
+fn a_revert_may_use_a_name_again_if_the_same_files_have_dropped_it() {
+    let mut w = office();
+    w.ok(user_create(Some(1), 2, "bob", "basic"));
+    let named = json!({"users": {"bob": {}}, "groups": {"dba": {"users": ["ann"]}}, "policy": {}});
+    w.run(&labelled("1d-a", &named)).unwrap();
+    w.run(&labelled("1d-a", &json!({"policy": {}}))).unwrap();
+    w.ok(delete_user(&w, "ann"));
+    w.ok(user_create(Some(1), 3, "ann", "basic"));
+    assert_eq!(drift(&mut w, &labelled("1d-a", &named)), NONE);
+}
+
+#[test]
+fn a_busy_repository_neither_displaces_nor_speaks_for_one_with_the_same_label() {
+    let mut w = office();
+    let cvlans = json!({"net": {"selfService": false}});
+    let people = |users: Value| labelled("1d-a", &json!({"cvlans": cvlans, "users": users}));
+    let named = people(json!({"ann": {"role": "member"}, "bob": {"role": "basic"}}));
+    w.run(&named).unwrap();
+    let mut stale = w.clone();
+    w.run(&people(json!({"bob": {"role": "basic"}}))).unwrap();
+
+    let [_, event] = [&mut w, &mut stale].map(|w| {
+        let deletion = delete_user(w, "ann");
+        let event = by_hand(w, deletion);
+        for commit in 0..40 {
+            let groups = json!({"ops": {"description": "x"}, format!("g{commit}"): {}});
+            w.run(&labelled("1d-a", &json!({"cvlans": cvlans, "groups": groups}))).unwrap();
+        }
+        assert_eq!(Slot::REPOSITORIES.edits(&w.first_tenant().ledger).len(), 2);
+        event
+    });
+    assert_eq!(drift(&mut w, &named), NONE);
+    assert_eq!(drift(&mut stale, &named), [event]);
+}
+
+/// The pipeline last ran before the upgrade, or has never run.
+#[test]
+fn a_part_frees_no_name_for_files_that_have_no_fingerprint() {
+    let part = json!({"groups": {"ops": {"description": "x"}}});
+    for (label, bob) in [("1f-part", None), ("1d-copy", Some("bob")), ("", Some("bob"))] {
+        let mut w = office();
+        w.ok(user_create(Some(1), 2, "bob", "basic"));
+        let mut all = part.clone();
+        ["ann"].into_iter().chain(bob).for_each(|it| all["users"][it] = json!({}));
+        let deletion = delete_user(&w, "ann");
+        let event = by_hand(&mut w, deletion);
+        w.run(&labelled(label, &part)).unwrap();
+        assert_eq!(drift(&mut w, &labelled("1d-acme", &all)), [event], "{label}");
+    }
 }
 
 #[test]
