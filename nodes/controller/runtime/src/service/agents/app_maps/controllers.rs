@@ -19,8 +19,11 @@ const DIAL_TIMEOUT_S: u32 = 5;
 /// Maximum number of addresses in a dial plan.
 const CANDIDATES_MAX: usize = 16;
 /// An app multiplies its round trips by this, and changes its home only for a gain of 10 ms. That
-/// becomes 2.5 ms. The gain must also be a third, which prevents flapping.
+/// becomes 2.5 ms.
 const REGION_SCORE: u8 = 4;
+/// The gain must also be a third. But the app compares its home's last round trip with the others' best ones, so with equal
+/// scores, jitter would move it back and forth. With this one, another region has to halve the round trip.
+const HOME_SCORE: u8 = 3;
 /// Maximum number of login names. An app may send any name.
 const LOGIN_NAMES_MAX: usize = 64;
 /// A login name is resolved for this long after an app has last used it.
@@ -43,7 +46,8 @@ pub fn derp_map(
     for region in regions.values_mut() {
         add_addresses(&mut region.nodes, &app.app_maps.controllers.borrow());
     }
-    let region_score = regions.keys().map(|id| (*id, REGION_SCORE)).collect();
+    let score = |id| if home == Some(id) { HOME_SCORE } else { REGION_SCORE };
+    let region_score = regions.keys().map(|id| (*id, score(*id))).collect();
     DerpMap {
         home_params: (regions.len() > 1).then_some(DerpHomeParams { region_score }),
         regions: regions.into_iter().map(|(id, region)| (id, derp_region(id, region))).collect(),
