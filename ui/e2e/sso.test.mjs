@@ -165,7 +165,7 @@ step("a phone gets a QR code, and its private key stays in the browser", async (
   await until(async () => assert((await api("GET", `${tenant}/gateways`)).items[0].wgPublicKey));
   await page.goto(`${controller.url}#/~my-machines`);
   await page.reload();
-  await page.getByText(`cvlancli join ${origin} --tenant ${slug}`).waitFor();
+  await page.getByText(`cvlancli join ${origin} --tenant ${slug} --forward-trusted-only`).waitFor();
   await page.getByText("A phone or tablet, with").click();
   await button("Add a phone").click();
   await page.getByLabel("Name").fill("phone");

@@ -78,8 +78,7 @@ pub struct HostPreferences {
     pub exit_lan_access: bool,
     pub docker_short_names: bool,
     pub trusted_interfaces: Vec<InterfacePattern>,
-    /// `None` means true only for a hotspot's clients.
-    pub forward_trusted_only: Option<bool>,
+    pub forward_trusted_only: bool,
     /// The oldest first.
     pub known_networks: Vec<KnownNetwork>,
 }
@@ -168,7 +167,7 @@ impl Default for HostPreferences {
             exit_lan_access: true,
             docker_short_names: false,
             trusted_interfaces: Vec::new(),
-            forward_trusted_only: None,
+            forward_trusted_only: false,
             known_networks: Vec::new(),
         }
     }

@@ -176,6 +176,12 @@ impl Interfaces {
         inside.map(|found| (found.interface.clone(), found.net.trunc())).collect()
     }
 
+    /// The bridges of guests that count as uplinks, because a guest is a next hop.
+    pub fn routed_guest_bridges(&self) -> BTreeSet<&str> {
+        let uplinks = BTreeSet::from_iter(self.routers.iter().map(|(name, _)| name.as_str()));
+        uplinks.into_iter().filter(|it| platform::is_guest_bridge(it)).collect()
+    }
+
     /// The networks whose gateway this machine seems to be: it forwards packets, and its next hops are on other interfaces.
     pub fn downstream_networks(&self) -> Vec<IpNet> {
         let is_downstream = |found: &&InterfaceAddress| {

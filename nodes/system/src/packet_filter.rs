@@ -7,10 +7,10 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 pub use crate::platform::{
-    FilterError, FilterTable, RuleLoss, SharedLinks, SourceNat, TableWatch,
-    check_forwarding_writable, confine_forwarding, delete_connections,
-    delete_unanswered_connections, ephemeral_ports, filter_ignores_marks, find_closed_firewall,
-    forwarding_set, is_forwarding, is_forwarding_from, is_tracking_connections,
+    FilterError, FilterTable, RuleLoss, TableWatch, check_forwarding_writable, confine_forwarding,
+    delete_connections, delete_unanswered_connections, ephemeral_ports, filter_ignores_marks,
+    find_closed_firewall, forwarding_set, is_forwarding, is_forwarding_from,
+    is_tracking_connections,
 };
 
 /// A table of rules in the system's packet filter. Its owner writes them in the filter's own

@@ -75,7 +75,7 @@ enum Command {
     /// Log in with a browser, and enrol this machine as yours or renew its key
     #[command(after_help = "\
 Examples:
-  sudo cvlancli join vpn.example --tenant acme
+  sudo cvlancli join vpn.example --tenant acme --forward-trusted-only
   sudo cvlancli join vpn.example --no-browser   log in on another device
   sudo cvlancli join                            renew this machine's key
 

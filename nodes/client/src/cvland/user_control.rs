@@ -52,10 +52,6 @@ impl<T: Tunnel> Daemon<T> {
         if self.config.is_none() && self.preferences.exemption_author.is_none() {
             self.preferences.prepare_enrolment();
         }
-        // Only a configuration of 0.6 or earlier lacks that record, so lost settings cannot pass for an upgrade.
-        if self.inherited_routes.is_none() {
-            self.preferences.values.forward_trusted_only.get_or_insert(false);
-        }
         // The loss of the settings must not open the owner's network.
         self.preferences.values.offered_routes_only |= self.routes.consent.offers.is_some();
         self.preferences.follow(variables);
@@ -164,7 +160,8 @@ impl<T: Tunnel> Daemon<T> {
         values.exit_lan_access = change.exit_lan_access.unwrap_or(values.exit_lan_access);
         values.docker_short_names = change.docker_short_names.unwrap_or(values.docker_short_names);
         values.trusted_interfaces = change.trusted_interfaces.unwrap_or(values.trusted_interfaces);
-        values.forward_trusted_only = change.forward_trusted_only.or(values.forward_trusted_only);
+        values.forward_trusted_only =
+            change.forward_trusted_only.unwrap_or(values.forward_trusted_only);
 
         self.preferences.has_inherited_short_names &= change.docker_short_names.is_none();
         if values != self.preferences.values {

@@ -70,7 +70,7 @@ pub struct Set {
     #[arg(long, value_name = "NAMES")]
     trusted_interfaces: Option<List<InterfacePattern>>,
     /// Forward connections into the CVLAN only from containers, inbound subnets and trusted interfaces. Otherwise every
-    /// host that this machine masquerades gets its access. By default, only a hotspot's clients are kept out. Needs root
+    /// host that this machine masquerades gets its access, such as a hotspot's clients. Needs root
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true", value_parser = BoolishValueParser::new(), hide_possible_values = true)]
     forward_trusted_only: Option<bool>,
     /// Let this local user run the commands `set`, `down`, `up` and `exit` without sudo; '' allows only root. Needs
@@ -199,9 +199,7 @@ fn text(Preferences { host, ctrl }: &Preferences) -> String {
     let transport = host.relay_transport.to_possible_value().map(|it| it.get_name().to_owned());
     rows.push(("relay-transport", transport.unwrap_or_default()));
     rows.push(("strict-routes", host.strict_routes.to_string()));
-    let is_limited = host.forward_trusted_only.map(|it| it.to_string());
-    let default = || "only for hotspots".to_owned();
-    rows.push(("forward-trusted-only", is_limited.unwrap_or_else(default)));
+    rows.push(("forward-trusted-only", host.forward_trusted_only.to_string()));
     for known in &host.known_networks {
         let source = if known.is_trusted {
             "trusted by a user"

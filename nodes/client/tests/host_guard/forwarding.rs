@@ -1,4 +1,4 @@
-//! A hotspot's client gets the machine's access only if root trusts its interface, or has a NAT rule for the tunnel.
+//! A masqueraded host gets the machine's access, unless root limits that to trusted interfaces.
 //!
 //! ```text
 //!  192.168.7.9, fd07::9 ── lan ── a: masquerades like NetworkManager ── tunnel ── b
@@ -45,11 +45,9 @@ fn start_hotspot(machine: &Netns) -> Lan<'_> {
     lan
 }
 
-/// Waits until the guard has read the hotspot's rules.
-fn wait_for_limit(machine: &Netns) {
-    wait_for("the limit", || {
-        output(machine, "nft list ruleset").contains("fd07::/64 goto limited")
-    });
+fn limit(machine: &Netns, daemon: &Daemon) {
+    change_settings(daemon, r#"{"forward_trusted_only": true}"#);
+    wait_for("the limit", || output(machine, "nft list ruleset").contains("goto refused"));
 }
 
 fn wait_for_access(lan: &Lan<'_>, has_access: bool) {
@@ -66,11 +64,10 @@ fn warns(daemon: &Daemon, text: &str) -> bool {
 #[test]
 fn a_hotspots_client_needs_a_trusted_interface() {
     let Some((a, _b, daemon_a, _daemon_b)) = connected().filter(|_| has_nft()) else { return };
-    wait_for("the guard", || output(&a.netns, "nft list ruleset").contains("hook forward"));
+    limit(&a.netns, &daemon_a);
     assert!(!output(&a.netns, "nft list ruleset").contains(" ct "), "the guard starts no tracking");
 
     let lan = start_hotspot(&a.netns);
-    wait_for_limit(&a.netns);
     for address in PEER {
         assert!(!lan.there.pings(address), "{address}");
     }
@@ -82,47 +79,28 @@ fn a_hotspots_client_needs_a_trusted_interface() {
 }
 
 #[test]
-fn a_nat_rule_that_names_the_tunnel_makes_a_gateway_unless_root_limits_it() {
-    let Some((a, _b, daemon_a, _daemon_b)) = connected().filter(|_| has_nft()) else { return };
-    let lan = start_hotspot(&a.netns);
-    let add_rule = || output(&a.netns, "nft add rule inet shared out oifname cvlan0 masquerade");
-    add_rule();
-    wait_for_access(&lan, true);
-    set_nat_rules(&a.netns, SHARING);
-    wait_for_access(&lan, false);
-
-    daemon_a.terminate();
-    add_rule();
-    let daemon_a = a.start();
-    wait_for_access(&lan, true);
-    change_settings(&daemon_a, r#"{"forward_trusted_only": true}"#);
-    wait_for_access(&lan, false);
-}
-
-#[test]
-fn roots_own_nat_rule_makes_a_gateway_until_root_limits_it() {
+fn every_nat_rule_makes_a_gateway_until_root_limits_it() {
     let Some((a, _b, daemon_a, _daemon_b)) = connected().filter(|_| has_nft()) else { return };
     let lan = start_hotspot(&a.netns);
     for rules in [
-        format!("{SHARING}; add rule inet shared out oif cvlan0 masquerade"),
-        format!(
-            "{SHARING}; add rule inet shared out ip daddr 10.77.0.0/24 masquerade
-            add rule inet shared out ip6 daddr fd77::/64 masquerade"
-        ),
-        "add rule inet shared out iifname lan masquerade".to_owned(),
+        SHARING,
+        "add rule inet shared out oifname cvlan0 masquerade",
+        "add rule inet shared out iifname lan masquerade",
+        "add chain inet shared zone; add rule inet shared zone meta mark 0 masquerade
+        add rule inet shared out oifname cvlan0 jump zone",
     ] {
-        set_nat_rules(&a.netns, SHARING);
-        wait_for_access(&lan, false);
-        set_nat_rules(&a.netns, &rules);
+        set_nat_rules(&a.netns, rules);
         wait_for_access(&lan, true);
+        wait_for("the warning", || {
+            output(&lan.there, "ping -c 2 -i 0.1 10.77.0.2");
+            warns(&daemon_a, "--forward-trusted-only") && warns(&daemon_a, ADVICE)
+        });
+        limit(&a.netns, &daemon_a);
+        for address in PEER {
+            assert!(!lan.there.pings(address), "{rules}: {address}");
+        }
+        change_settings(&daemon_a, r#"{"forward_trusted_only": false}"#);
     }
-    wait_for("the warning", || {
-        output(&lan.there, "ping -c 2 -i 0.1 10.77.0.2");
-        warns(&daemon_a, "--forward-trusted-only")
-    });
-
-    change_settings(&daemon_a, r#"{"forward_trusted_only": true}"#);
-    wait_for_access(&lan, false);
 }
 
 #[test]
@@ -133,9 +111,7 @@ fn a_rule_of_iptables_legacy_brings_the_warning_without_another_change() {
         return skip("it needs iptables-legacy, and its NAT table in the kernel");
     }
     let lan = start_router(&a.netns);
-    wait_for("the LAN is no hotspot", || {
-        output(&a.netns, "nft list set inet cvlan-host-51820 unshared").contains(r#""lan""#)
-    });
+    wait_for("the guard", || output(&a.netns, "nft list ruleset").contains("hook forward"));
     assert!(!lan.there.pings(PEER[0]));
     assert!(!warns(&daemon_a, ""), "nothing masquerades yet");
 
@@ -147,10 +123,10 @@ fn a_rule_of_iptables_legacy_brings_the_warning_without_another_change() {
 }
 
 #[test]
-fn the_guard_precedes_the_tunnel_after_up() {
+fn the_guard_precedes_the_tunnel_after_up_and_after_a_restart() {
     let Some((a, _b, daemon_a, _daemon_b)) = connected().filter(|_| has_nft()) else { return };
     let lan = start_hotspot(&a.netns);
-    wait_for_limit(&a.netns);
+    limit(&a.netns, &daemon_a);
     output(
         &a.netns,
         "nft 'table ip leaks { chain out { type filter hook postrouting priority 300; iifname lan oifname cvlan0 counter; }; }'",
@@ -162,26 +138,11 @@ fn the_guard_precedes_the_tunnel_after_up() {
         daemon_a.request(Request::Query(r#""Up""#.to_owned()));
         a.netns.wait_until_reachable(PEER[0]);
     }
+    daemon_a.terminate();
+    let _daemon_a = a.start();
+    a.netns.wait_until_reachable(PEER[0]);
     let leaks = output(&a.netns, "nft list table ip leaks");
     assert!(leaks.contains("packets 0 "), "{leaks}");
-}
-
-#[test]
-fn a_gateways_rule_admits_only_its_own_sources() {
-    let Some((a, _b, _daemon_a, _daemon_b)) = connected().filter(|_| has_nft()) else { return };
-    let lan = start_hotspot(&a.netns);
-    for (sources, has_access) in [
-        ("iifname lan", true),
-        ("iifname wg0", false),
-        ("iif != lo", true),
-        ("ip saddr { 10.8.0.0/24, 10.19.0.0/24 }", false),
-        ("", true),
-        ("ip daddr 10.77.0.2 tcp dport 80", false),
-    ] {
-        let rule = format!("add rule inet shared out {sources} oifname cvlan0 masquerade");
-        set_nat_rules(&a.netns, &format!("{SHARING}; {rule}"));
-        wait_for_access(&lan, has_access);
-    }
 }
 
 #[test]
@@ -191,16 +152,15 @@ fn a_hotspot_that_is_an_inbound_subnet_keeps_its_addresses() {
     let inbound = ["192.168.7.0/24 inbound", "fd07::/64 inbound"];
     let peer = b.peer(daemon_b.public_key(), &["192.0.2.2:51820"]);
     daemon_a.apply_config(routed(&a, &peer, (&[], &inbound), false));
-    wait_for("the rules", || {
-        output(&a.netns, "nft list ruleset").contains("fd07::/64 goto keep_source")
-    });
+    limit(&a.netns, &daemon_a);
+    wait_for("the rules", || output(&a.netns, "nft list ruleset").contains("to ip6 saddr"));
     // The peer lacks the subnet, and would accept only masqueraded packets.
     for address in PEER {
         assert!(!lan.there.pings(address), "{address}");
     }
     assert!(!warns(&daemon_a, ""), "the guard has dropped nothing");
 
-    set_nat_rules(&a.netns, "add rule inet shared out masquerade");
+    change_settings(&daemon_a, r#"{"forward_trusted_only": false}"#);
     wait_for_access(&lan, true);
     wait_for("the warning", || {
         output(&lan.there, "ping -c 2 -i 0.1 10.77.0.2");
@@ -212,8 +172,9 @@ fn a_hotspot_that_is_an_inbound_subnet_keeps_its_addresses() {
 
 #[test]
 fn a_bridge_of_containers_is_forwarded_until_it_gets_a_shared_port() {
-    let Some((a, _b, _daemon_a, _daemon_b)) = connected().filter(|_| has_nft()) else { return };
+    let Some((a, _b, daemon_a, _daemon_b)) = connected().filter(|_| has_nft()) else { return };
     let lan = start_hotspot(&a.netns);
+    limit(&a.netns, &daemon_a);
     output(
         &a.netns,
         "ip addr flush dev lan; ip link add br0 up type bridge; ip link set lan master br0
@@ -233,8 +194,9 @@ fn a_bridge_of_containers_is_forwarded_until_it_gets_a_shared_port() {
 
 #[test]
 fn forwarded_ports_work_in_both_directions() {
-    let Some((a, b, _daemon_a, _daemon_b)) = connected().filter(|_| has_nft()) else { return };
+    let Some((a, b, daemon_a, _daemon_b)) = connected().filter(|_| has_nft()) else { return };
     let lan = start_hotspot(&a.netns);
+    limit(&a.netns, &daemon_a);
     web_page::serve(&lan.there);
     web_page::serve(&b.netns);
     output(
@@ -245,45 +207,5 @@ fn forwarded_ports_work_in_both_directions() {
 
     wait_for("the peer reaches the LAN's port", || web_page::downloads(&b.netns, "10.77.0.1"));
     assert!(web_page::downloads(&lan.there, "192.168.7.1"));
-    wait_for_limit(&a.netns);
-    assert!(!lan.there.pings(PEER[0]));
-}
-
-#[test]
-fn an_upgraded_gateway_forwards_until_root_limits_it() {
-    let Some((a, _b, daemon_a, _daemon_b)) = connected().filter(|_| has_nft()) else { return };
-    let lan = start_hotspot(&a.netns);
-    let state = a.dir.path().join("state");
-    output(&a.netns, "ip route add default via 192.0.2.2");
-    daemon_a.terminate();
-    // Version 0.6 wrote neither field.
-    for (file, object, field) in [
-        ("config.json", "", "inherited_routes"),
-        ("preferences.json", "/values", "forward_trusted_only"),
-    ] {
-        let text = std::fs::read(state.join(file)).unwrap();
-        let mut json: serde_json::Value = serde_json::from_slice(&text).unwrap();
-        json.pointer_mut(object).unwrap().as_object_mut().unwrap().remove(field).unwrap();
-        std::fs::write(state.join(file), json.to_string()).unwrap();
-    }
-
-    let daemon_a = a.start();
-    wait_for_access(&lan, true);
-    daemon_a.terminate();
-    let daemon_a = a.start();
-    wait_for_access(&lan, true);
-    wait_for("the warning", || {
-        output(&lan.there, "ping -c 2 -i 0.1 10.77.0.2");
-        warns(&daemon_a, "--forward-trusted-only") && warns(&daemon_a, ADVICE)
-    });
-
-    change_settings(&daemon_a, r#"{"forward_trusted_only": true}"#);
-    wait_for_access(&lan, false);
-
-    // The loss of the settings is no upgrade.
-    daemon_a.terminate();
-    std::fs::remove_file(state.join("preferences.json")).unwrap();
-    let _daemon_a = a.start();
-    a.netns.wait_until_reachable(PEER[0]);
     assert!(!lan.there.pings(PEER[0]));
 }

@@ -176,9 +176,9 @@ fn wait_for_status(machine: &Machine<'_>, wanted: &str, peers: &[&str]) -> Statu
     })
 }
 
-fn forwards_only_offers(machine: &Machine<'_>) -> bool {
+fn is_on(machine: &Machine<'_>, setting: &str) -> bool {
     let settings = machine.cli(&["set"]);
-    let value = settings.lines().find_map(|line| line.strip_prefix("offered-routes-only"));
+    let value = settings.lines().find_map(|line| line.strip_prefix(setting));
     value.expect(&settings).trim().parse().unwrap()
 }
 
@@ -201,7 +201,7 @@ fn a_user_joins_reaches_only_own_machines_and_is_cut_off_while_disabled() {
     admin.send("PUT", "tenants/acme/policy", &json!({"rules": [rule]}));
     admin.send("PATCH", "tenants/acme/cvlans/office", &json!({"selfService": true}));
 
-    let laptop = enrol(&hosts[0], "laptop", &[], &ann);
+    let laptop = enrol(&hosts[0], "laptop", &["--forward-trusted-only"], &ann);
     let other = enrol(&hosts[2], "other", &[], &bob);
     controller.wait_for_nodes(2);
     admin.send("PATCH", "tenants/acme/cvlans/office", &json!({"approval": "users"}));
@@ -219,10 +219,11 @@ fn a_user_joins_reaches_only_own_machines_and_is_cut_off_while_disabled() {
     wait_for_status(&other, "active", &[]);
     assert!(!hosts[2].pings(&address));
 
-    assert!(forwards_only_offers(&laptop));
+    assert!(is_on(&laptop, "offered-routes-only"));
     assert_eq!(laptop.cli(&["set", "--offered-routes-only=false"]), "");
     let renewed = join(&laptop, &["join"], &ann);
-    assert!(!forwards_only_offers(&laptop), "a renewal keeps root's choice");
+    assert!(!is_on(&laptop, "offered-routes-only"), "a renewal keeps root's choice");
+    assert!(is_on(&laptop, "forward-trusted-only") && !is_on(&other, "forward-trusted-only"));
     assert!(renewed.contains("is renewed") && renewed.contains("is connected"), "{renewed}");
 
     admin.send("PATCH", "tenants/acme/users/ann", &json!({"disabled": true}));

@@ -19,6 +19,7 @@ fn a_hotspots_client_reaches_the_internet_but_no_peer_in_soak() {
         nmcli connection add type ethernet ifname ap0 con-name hotspot autoconnect no ipv4.method shared"
     ));
     let (controller, _gw) = site.enrol(&host);
+    host.run("cvlancli set --forward-trusted-only");
     let peer = controller.address("gw");
     let ping_peer = format!("{CLIENT} ping -c1 -W1 {peer}");
 
@@ -32,7 +33,6 @@ fn a_hotspots_client_reaches_the_internet_but_no_peer_in_soak() {
             nmcli connection up hotspot"
         ));
         host.wait_for(&format!("{CLIENT} ping -c1 -W1 {INTERNET_HOST}"));
-        // It outlasts the time for which a new network is kept out anyway.
         let pings = ping_peer.replace("-W1", "-i0.1 -w5");
         assert!(host.try_run(&pings).is_err(), "{backend}, iptables-{iptables}");
         host.run("systemctl stop pings; nft list table ip leaks | grep 'packets 0 '; nft delete table ip leaks");

@@ -23,16 +23,7 @@ pub struct FileWatch(Option<AsyncFd<OwnedFd>>);
 impl FileWatch {
     /// If the file is missing or the inotify limit is reached, no change is ever reported.
     pub fn new(path: &Path) -> Self {
-        Self::with_flags(path, CHANGES)
-    }
-
-    /// Watches which entries a directory has.
-    pub fn of_entries(directory: &Path) -> Self {
-        Self::with_flags(directory, NEW_ENTRIES.union(WatchFlags::DELETE))
-    }
-
-    fn with_flags(path: &Path, flags: WatchFlags) -> Self {
-        let watch = subscribe([(path, flags)])
+        let watch = subscribe([(path, CHANGES)])
             .inspect_err(|error| tracing::debug!(%error, "cannot watch {}", path.display()));
         Self(watch.ok())
     }

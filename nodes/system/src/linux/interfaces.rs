@@ -130,7 +130,7 @@ pub(super) fn is_tunnel(interface: &str) -> bool {
 }
 
 /// Returns true for a bridge that leads only to containers and virtual machines, even if one of them is a next hop.
-pub(super) fn is_guest_bridge(interface: &str) -> bool {
+pub fn is_guest_bridge(interface: &str) -> bool {
     kind_read(&Path::new("/sys/class/net").join(interface), false) == InterfaceKind::Host
 }
 

@@ -31,7 +31,6 @@ mod route_feed;
 mod routing;
 mod search_list;
 mod sock_diag;
-mod source_nat;
 mod source_rules;
 mod sysctls;
 mod tailscale;
@@ -60,8 +59,8 @@ pub use hosts::{
     system_hosts_file,
 };
 pub use interfaces::{
-    carrier_changes, has_carrier, host_addresses, interface_exists, interfaces_read, is_ipv6_off,
-    packets_of,
+    carrier_changes, has_carrier, host_addresses, interface_exists, interfaces_read,
+    is_guest_bridge, is_ipv6_off, packets_of,
 };
 pub use neighbours::{confirm_neighbours, resolve_neighbour};
 pub use netlink::{interface_to, source_to};
@@ -75,7 +74,6 @@ pub use routing::{
 };
 pub use search_list::search_domains;
 pub use sock_diag::find_round_trip;
-pub use source_nat::{SharedLinks, SourceNat};
 pub use sysctls::{ephemeral_ports, filter_ignores_marks};
 pub use tailscale::{InputChain, read_tailnet};
 pub use tcp_sockets::{is_local_client, tcp_connections, tcp_listeners};

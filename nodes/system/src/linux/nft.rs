@@ -129,7 +129,7 @@ fn mentions_cvlan(rules: &str, ifname: &str, ranges: &[IpNet]) -> bool {
     })
 }
 
-pub(super) fn chain_mentions_cvlan(chain: &str, ifname: &str, ranges: &[IpNet]) -> bool {
+fn chain_mentions_cvlan(chain: &str, ifname: &str, ranges: &[IpNet]) -> bool {
     chain.split([' ', '\t', '\n', ',']).any(|word| {
         if let Some(name) = word.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')) {
             return name
@@ -236,7 +236,7 @@ struct Item {
 }
 
 /// Removes all of `cvland`'s tables from the ruleset text. Some of their sets change with the host's traffic.
-pub(super) fn without_own_tables(rules: &str) -> String {
+fn without_own_tables(rules: &str) -> String {
     let mut is_own = false;
     let others = rules.lines().filter(|line| {
         if line.starts_with("table ") {

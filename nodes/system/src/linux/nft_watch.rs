@@ -26,10 +26,10 @@ pub enum RuleLoss {
     Possible,
 }
 
-/// A subscription to the changes of one table, or of all.
+/// A subscription to the changes of one table.
 pub struct TableWatch {
     socket: Option<AsyncFd<OwnedFd>>,
-    /// With its terminating NUL. It is empty for all tables.
+    /// With its terminating NUL.
     name: Vec<u8>,
 }
 
@@ -38,10 +38,6 @@ impl TableWatch {
         let socket = subscribe()
             .inspect_err(|error| tracing::debug!(%error, "nftables sends no notifications"));
         Self { socket: socket.ok(), name: [table.as_bytes(), &[0]].concat() }
-    }
-
-    pub fn of_all_tables() -> Self {
-        Self { name: Vec::new(), ..Self::new("") }
     }
 
     /// Waits until the table's latest change is a deletion, so a replacement does not count. Cancel-safe.

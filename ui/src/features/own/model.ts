@@ -38,7 +38,7 @@ export const tenantOf = (user: User) => lastLoginTenant() || user.tenantId;
 export const renewHref = (node: OwnNode, tenant: string) => `#/renew?${new URLSearchParams({ node: node.id, tenant })}`;
 
 export const joinCommand = (url: string, tenant: string) =>
-  `sudo cvlancli join ${shellWord(url.replace(/\/$/, ""))} --tenant ${shellWord(tenant)}`;
+  `sudo cvlancli join ${shellWord(url.replace(/\/$/, ""))} --tenant ${shellWord(tenant)} --forward-trusted-only`;
 
 export const forApps = (options: OwnCvlanList) => ({
   ...options,

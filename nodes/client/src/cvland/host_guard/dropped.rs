@@ -50,13 +50,12 @@ impl DropReader {
 
     /// Uplinks count, because a gateway may have only one interface.
     async fn forwarding_warning(&self) -> Option<Warning> {
-        let (passed, dropped) =
-            tokio::join!(self.read_names(FORWARDED), self.read_names(NOT_FORWARDED));
-        let is_limited = self.state.borrow().forward_trusted_only;
+        let has_passed = !self.state.borrow().forward_trusted_only;
+        let names = self.read_names(if has_passed { FORWARDED } else { NOT_FORWARDED }).await?;
         // Without connection tracking there is no masquerading, and peers drop the packets.
-        let passed = passed.filter(|_| is_limited != Some(true) && is_tracking_connections());
-        let has_passed = passed.is_some();
-        let names = passed.or(dropped.filter(|_| is_limited != Some(false)))?;
+        if has_passed && !is_tracking_connections() {
+            return None;
+        }
         let (command, names) = (self.trust_command(&names), names.join(", "));
         let detail = if has_passed {
             format!(

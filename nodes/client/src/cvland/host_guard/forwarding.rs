@@ -1,43 +1,28 @@
-//! Renders the rules that keep other hosts from getting this machine's access through masquerading, as the clients of a
-//! hotspot would. No I/O.
+//! Renders the rules for other hosts that masquerading would give this machine's access, such as the clients of a hotspot.
+//! Only the administrator knows whether that is intended, so they are dropped on request, and otherwise recorded. No I/O.
 
-use super::rules::{FORWARDED, GuardRules, NOT_FORWARDED, UNSHARED};
-use super::syntax::{accept_on, chain, family, quoted};
+use super::rules::{FORWARDED, GuardRules, NOT_FORWARDED};
+use super::syntax::{accept_on, chain, family};
 use ipnet::IpNet;
 
 /// The containers of systemd-nspawn, which are on no bridge.
 const NSPAWN_INTERFACES: &str = "ve-*";
 
 impl GuardRules<'_> {
-    /// Renders a script that fills [`UNSHARED`]. Unlike new rules, it keeps the record of packets that bypassed the tunnel.
-    pub fn unshared_script(&self, table: &str) -> String {
-        let mut script =
-            format!("flush set inet {table} {UNSHARED}\nflush set inet {table} {NOT_FORWARDED}\n");
-        // nft would read an asterisk as a wildcard, which this set refuses.
-        let names = self.shared_links.unshared().into_iter().filter(|it| !it.contains('*'));
-        for name in names.filter_map(quoted) {
-            script += &format!("add element inet {table} {UNSHARED} {{ {name} }}\n");
-        }
-        script
-    }
-
     pub(super) fn forwarding_chains(&self) -> String {
         // A router on the way to an inbound subnet reports a low MTU from its own address.
         let errors = "ct state related meta l4proto { icmp, ipv6-icmp } accept";
         // The hook follows the host's firewall, so the sets omit the packets that the firewall drops.
         let mut forward = self.untrusted_rules("filter hook forward priority 100");
         forward.extend(self.is_tracking.then(|| errors.to_owned()));
-        forward.push("jump select_limited".to_owned());
-        // A NAT rule of iptables-legacy starts the tracking without a notification, so the stateless rules record too.
-        let masqueraded = if self.is_tracking { self.masqueraded() } else { vec![String::new()] };
-        forward.extend(masqueraded.iter().map(|it| format!("{it} {}", record(FORWARDED))));
-
+        forward.extend(match self.state.forward_trusted_only {
+            true => self.limiting_rules(),
+            false => self.recording_rules(),
+        });
         let chains = [
             chain("refused", &self.refusal_rules()),
-            chain("limited", &self.limited_rules()),
-            chain("select_limited", &self.selection_rules("limited", "meta iiftype ether")),
             chain("forward", &forward),
-            self.inbound_source_chains(),
+            self.inbound_source_chain(),
         ];
         chains.concat()
     }
@@ -47,6 +32,7 @@ impl GuardRules<'_> {
         let mut rules =
             vec![format!("type {hook};"), format!("oifname != \"{}\" accept", self.ifname)];
         rules.extend(accept_on("iifname", [self.ifname, NSPAWN_INTERFACES]));
+        rules.extend(accept_on("iifname", self.interfaces.routed_guest_bridges()));
         rules.push("jump from_trusted".to_owned());
         rules
     }
@@ -62,28 +48,13 @@ impl GuardRules<'_> {
         own.map(|it| format!("{} ct reply {} daddr {it}", self.requests(), family(*it))).collect()
     }
 
-    /// Sends the packets of hosts that must not get the machine's access to the chain `target`. `shareable` matches the
-    /// interfaces that may become a hotspot.
-    fn selection_rules(&self, target: &str, shareable: &str) -> Vec<String> {
-        if let Some(is_limited) = self.state.forward_trusted_only {
-            return Vec::from_iter(is_limited.then(|| format!("goto {target}")));
-        }
-        let gateways = self.source_nat.gateway_conditions(self.ifname, &self.state.replies.ranges);
-        let guests = self.shared_links.guest_bridges().iter().filter_map(|it| quoted(it));
-        let intended = gateways.into_iter().chain(guests.map(|it| format!("iifname {it}")));
-        let mut rules = Vec::from_iter(intended.map(|it| format!("{it} return")));
-
-        let shared = self.source_nat.shared_networks();
-        rules.extend(shared.iter().map(|it| format!("{} goto {target}", from_network(it))));
-        if self.shared_links.has_network_manager() {
-            rules.push(format!(
-                "meta nfproto ipv4 {shareable} iifname != @{UNSHARED} goto {target}"
-            ));
-        }
-        rules
+    fn recording_rules(&self) -> Vec<String> {
+        // A NAT rule of iptables-legacy starts the tracking without a notification, so the stateless rules record too.
+        let masqueraded = if self.is_tracking { self.masqueraded() } else { vec![String::new()] };
+        masqueraded.iter().map(|it| format!("{it} {}", record(FORWARDED))).collect()
     }
 
-    fn limited_rules(&self) -> Vec<String> {
+    fn limiting_rules(&self) -> Vec<String> {
         // The route's own rules decide for these hosts, on whichever interface they arrive. They cannot see a masqueraded host.
         let masqueraded = self.masqueraded().into_iter().filter(|_| self.is_tracking);
         let mut rules = Vec::from_iter(masqueraded.map(|it| format!("{it} goto refused")));
@@ -101,8 +72,8 @@ impl GuardRules<'_> {
     }
 
     /// Preempts the masquerading of an inbound subnet, so that the access rules see its hosts.
-    fn inbound_source_chains(&self) -> String {
-        if self.state.inbound.is_empty() || self.state.forward_trusted_only == Some(false) {
+    fn inbound_source_chain(&self) -> String {
+        if self.state.inbound.is_empty() || !self.state.forward_trusted_only {
             return String::new();
         }
         let subnets = self.state.inbound.iter().filter(|it| !self.state.translated.contains(it));
@@ -110,16 +81,10 @@ impl GuardRules<'_> {
             let ip = family(subnet.addr());
             format!("{} {} snat {ip} to {ip} saddr", from_network(subnet), self.requests())
         });
-        let mut hook = self.untrusted_rules("nat hook postrouting priority 99");
+        let mut rules = self.untrusted_rules("nat hook postrouting priority 99");
         // The machine's own packets have no input interface.
-        hook.push("meta iif != 0 jump select_sources".to_owned());
-        let chains = [
-            chain("keep_source", &Vec::from_iter(keep)),
-            // After routing, `iiftype` is the type of the output interface.
-            chain("select_sources", &self.selection_rules("keep_source", "")),
-            chain("inbound_sources", &hook),
-        ];
-        chains.concat()
+        rules.extend(keep.map(|it| format!("meta iif != 0 {it}")));
+        chain("inbound_sources", &rules)
     }
 }
 

@@ -1,6 +1,6 @@
 //! Drops private packets that bypass the tunnel. Linux accepts a packet for any of its addresses on any interface
-//! (RFC 1122, section 3.3.4.2), whereas access rules apply only inside the tunnel. It also keeps a hotspot's clients from
-//! being forwarded into the tunnel.
+//! (RFC 1122, section 3.3.4.2), whereas access rules apply only inside the tunnel. On request, it also keeps untrusted
+//! hosts from being forwarded into the tunnel.
 //!
 //! The rules never match the machine's own addresses on a physical network, so they cannot lock an administrator out.
 //!
@@ -27,9 +27,8 @@ use cvlan_system::host_routes::RouteOrigin;
 use cvlan_system::interfaces::Interfaces;
 use cvlan_system::network_watch::{NetworkWatch, Watch};
 use cvlan_system::packet_filter::{
-    FilterError, FilterTable, PacketFilter, RuleLoss, SharedLinks, SourceNat, TableWatch,
-    delete_connections, ephemeral_ports, filter_ignores_marks, is_forwarding,
-    is_tracking_connections,
+    FilterError, FilterTable, PacketFilter, RuleLoss, TableWatch, delete_connections,
+    ephemeral_ports, filter_ignores_marks, is_forwarding, is_tracking_connections,
 };
 use cvlan_tunnel::Tunnel;
 use futures_util::FutureExt as _;
@@ -45,8 +44,6 @@ use tokio::time::{Instant, sleep_until, timeout};
 pub(super) const RETIRED_TABLE_PREFIX: &str = "cvlan-egress-";
 const REPLIES_TUNNELED: &str = "replies_tunneled";
 const RELOAD_FAULT_LIFETIME: Duration = Duration::from_secs(600);
-/// Limits the reading of the host's rules to one part in this many of the time. Kubernetes has many, and changes them often.
-const NAT_READ_PAUSE_FACTOR: u32 = 20;
 /// A packet filter that hangs must not keep the tunnel down.
 const FIRST_RULES_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -64,12 +61,9 @@ pub struct HostGuard {
     ifname: String,
     table: FilterTable,
     table_watch: TableWatch,
-    /// A new NAT rule ends the stateless rules, which cannot tell its replies. It may also name the tunnel.
+    /// A new NAT rule ends the stateless rules, which cannot tell its replies.
     ruleset_watch: TableWatch,
-    shared_links: SharedLinks,
-    source_nat: SourceNat,
-    /// The rules are not read again before this time.
-    nat_read_after: Instant,
+    is_stateless: bool,
     network: Watch,
     state: watch::Receiver<GuardedState>,
     is_unguarded: watch::Sender<bool>,
@@ -78,7 +72,6 @@ pub struct HostGuard {
     /// The script in force, and the kernel's listing of it.
     script: String,
     listing: String,
-    unshared_script: String,
     /// The servers whose queries from containers keep their source address.
     dns_servers: Vec<IpAddr>,
     /// Why the rules for replies are not in force.
@@ -96,10 +89,8 @@ impl<T: Tunnel> Daemon<T> {
         let mut guard = HostGuard {
             ifname: self.ifname.clone(),
             table_watch: TableWatch::new(table.name()),
-            ruleset_watch: TableWatch::of_all_tables(),
-            shared_links: SharedLinks::new(&Interfaces::read().unwrap_or_default()),
-            source_nat: SourceNat::default(),
-            nat_read_after: Instant::now(),
+            ruleset_watch: TableWatch::new(table.name()),
+            is_stateless: false,
             table,
             network: Watch::with_routes(),
             state: self.host_guard.state.subscribe(),
@@ -111,9 +102,7 @@ impl<T: Tunnel> Daemon<T> {
             reload_reported_until: None,
             script: String::new(),
             listing: String::new(),
-            unshared_script: String::new(),
         };
-        guard.read_source_nat().await;
         guard.reconcile().await;
         guard
     }
@@ -211,11 +200,7 @@ impl HostGuard {
                     self.reload_reported_until = None;
                 }
                 () = self.network.changed() => {}
-                () = self.shared_links.changed() => {}
-                () = async {
-                    sleep_until(self.nat_read_after).await;
-                    self.ruleset_watch.ruleset_changed().await;
-                } => self.read_source_nat().await,
+                () = self.ruleset_watch.ruleset_changed(), if self.is_stateless => {}
             }
             // A firewall reload wakes several watches. Once the table is back, its own watch no longer shows the loss.
             if let Some(loss) = self.table_watch.rules_lost().now_or_never() {
@@ -229,12 +214,6 @@ impl HostGuard {
         self.set_dns_servers(Vec::new());
     }
 
-    async fn read_source_nat(&mut self) {
-        let started = Instant::now();
-        self.source_nat.read().await;
-        self.nat_read_after = started + started.elapsed() * NAT_READ_PAUSE_FACTOR;
-    }
-
     fn set_dns_servers(&mut self, servers: Vec<IpAddr>) {
         if self.dns_servers.iter().any(|server| !servers.contains(server)) {
             release_container_dns();
@@ -243,8 +222,6 @@ impl HostGuard {
     }
 
     fn record_loss(&mut self, loss: RuleLoss) {
-        // A saved ruleset may have restored the same rules with an outdated set.
-        self.unshared_script.clear();
         if loss == RuleLoss::Certain && !self.script.is_empty() {
             self.reload_reported_until = Some(Instant::now() + RELOAD_FAULT_LIFETIME);
         }
@@ -302,7 +279,6 @@ impl HostGuard {
         let mut dns_servers = self.capture.borrow_and_update().servers.clone();
         dns_servers.extend(state.dns_address);
         let interfaces = Interfaces::read().unwrap_or_default();
-        self.shared_links.update(&interfaces);
         let networks = interfaces.container_networks();
         if !state.guards_host() || !networks.iter().any(|(name, _)| is_user_defined_bridge(name)) {
             dns_servers.clear();
@@ -317,8 +293,6 @@ impl HostGuard {
             dns_servers: &dns_servers,
             interfaces: &interfaces,
             is_tracking,
-            source_nat: &self.source_nat,
-            shared_links: &self.shared_links,
         };
         let replies = (!state.replies.clients.is_empty()).then(|| ReplyRules {
             ifname: &self.ifname,
@@ -328,24 +302,19 @@ impl HostGuard {
             is_forwarding: is_forwarding(false) || is_forwarding(true),
         });
         let replies = replies.as_ref();
+        self.is_stateless = !is_tracking;
         let script = rules.script(self.table.name(), replies);
-        let unshared = rules.unshared_script(self.table.name());
         if script == self.script && self.table.rules().await.is_ok_and(|now| now == self.listing) {
-            if unshared != self.unshared_script {
-                self.table.apply(&unshared).await?;
-                self.unshared_script = unshared;
-            }
             return Ok(());
         }
 
         // The replies need more of the kernel than the guard does.
         self.reply_error = None;
-        if let Err(error) = self.table.apply(&format!("{script}{unshared}")).await {
+        if let Err(error) = self.table.apply(&script).await {
             self.reply_error = replies.map(|_| error.to_string());
-            self.table.apply(&(rules.script(self.table.name(), None) + &unshared)).await?;
+            self.table.apply(&rules.script(self.table.name(), None)).await?;
         }
         self.script = script;
-        self.unshared_script = unshared;
         self.set_dns_servers(dns_servers);
         // This fails if a reload has just removed the table, which the watch then reports.
         self.listing = self.table.rules().await.unwrap_or_default();

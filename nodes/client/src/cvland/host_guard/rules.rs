@@ -8,7 +8,6 @@ use crate::cvland::dns::is_user_defined_bridge;
 use crate::preferences::InterfacePattern;
 use cvlan_system::dns_capture::RESPONSE_MARK;
 use cvlan_system::interfaces::Interfaces;
-use cvlan_system::packet_filter::{SharedLinks, SourceNat};
 use cvlan_system::routing::{MARK, RouteTarget};
 use ipnet::IpNet;
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,8 +31,6 @@ pub(super) const DROPPED: &str = "dropped";
 pub(super) const FORWARDED: &str = "forwarded";
 /// The same for the connections that were dropped instead.
 pub(super) const NOT_FORWARDED: &str = "not_forwarded";
-/// The set of interfaces that are known to be no hotspot.
-pub(super) const UNSHARED: &str = "unshared";
 
 /// The part of the daemon's state that the rules depend on.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -48,8 +45,7 @@ pub(super) struct GuardedState {
     pub dns_address: Option<IpAddr>,
     /// The interfaces that the administrator exempts.
     pub trusted: Vec<InterfacePattern>,
-    /// By default, it applies only to hotspots.
-    pub forward_trusted_only: Option<bool>,
+    pub forward_trusted_only: bool,
     /// The machine is a subnet router or an exit node.
     pub is_router: bool,
     pub replies: ReplyState,
@@ -75,12 +71,10 @@ pub(super) struct GuardRules<'a> {
     pub interfaces: &'a Interfaces,
     /// The kernel tracks connections for other rules.
     pub is_tracking: bool,
-    pub source_nat: &'a SourceNat,
-    pub shared_links: &'a SharedLinks,
 }
 
 impl GuardRules<'_> {
-    /// Renders a script that replaces the rules atomically, if [`Self::unshared_script`] follows it. It keeps the chains, because removing a hook drops queued packets.
+    /// Renders a script that replaces the rules atomically. It keeps the chains, because removing a hook drops queued packets.
     pub fn script(&self, table: &str, replies: Option<&ReplyRules<'_>>) -> String {
         let sets = replies.map(|replies| replies.sets(table)).unwrap_or_default();
         let mut chains = replies.map(ReplyRules::chains).unwrap_or_default();
@@ -92,10 +86,10 @@ impl GuardRules<'_> {
 add set inet {table} {DROPPED} {{ type ifname; size 16; flags dynamic,timeout; timeout 10m; }}
 add set inet {table} {FORWARDED} {{ type ifname; size 16; flags dynamic,timeout; timeout 10m; }}
 add set inet {table} {NOT_FORWARDED} {{ type ifname; size 16; flags dynamic,timeout; timeout 10m; }}
-add set inet {table} {UNSHARED} {{ type ifname; }}
 flush table inet {table}
 flush set inet {table} {DROPPED}
 flush set inet {table} {FORWARDED}
+flush set inet {table} {NOT_FORWARDED}
 {sets}table inet {table} {{\n{chains}}}\n"
         )
     }

@@ -16,6 +16,6 @@ pub(super) fn accept_on(selector: &str, names: impl IntoIterator<Item: AsRef<str
 }
 
 /// Returns `None` for a name with a character that nft cannot escape.
-pub(super) fn quoted(name: &str) -> Option<String> {
+fn quoted(name: &str) -> Option<String> {
     (!name.contains(['"', '\\'])).then(|| format!("\"{name}\""))
 }

@@ -50,6 +50,9 @@ pub struct Join {
     /// Print a link to open on any device, and read the resulting code from standard input
     #[arg(long)]
     no_browser: bool,
+    /// Keep the clients of this machine's hotspot out of the CVLAN, like `cvlancli set --forward-trusted-only`
+    #[arg(long)]
+    forward_trusted_only: bool,
     /// Path of cvland's socket [default: next to the socket of cvlan-ctrl]
     #[arg(long, env = "CVLAN_CVLAND_SOCKET")]
     cvland_socket: Option<PathBuf>,
@@ -138,9 +141,7 @@ pub async fn run(daemon: &DaemonLocation, join: &Join, format: Format) -> Result
         "this machine is already enrolled, but your account at {url} does not own it; to enrol \
          it under that account, run `cvlancli leave` first"
     );
-    if !is_renewal {
-        join.limit_forwarding(daemon).await?;
-    }
+    join.limit_forwarding(daemon, is_renewal).await?;
     let store_url = || {
         if is_service && root_directory.exists() {
             store_web_url(root_directory, &url).context(crate::update::DIRECTORY)?;
@@ -209,12 +210,19 @@ impl Join {
         })
     }
 
-    /// Precedes the enrolment, so no route can open the user's network in between.
-    async fn limit_forwarding(&self, daemon: &DaemonLocation) -> Result<()> {
-        let change = HostChange { offered_routes_only: Some(true), ..HostChange::default() };
+    /// Precedes the enrolment, so neither the user's network nor the CVLAN is open in between.
+    async fn limit_forwarding(&self, daemon: &DaemonLocation, is_renewal: bool) -> Result<()> {
+        let change = HostChange {
+            offered_routes_only: (!is_renewal).then_some(true),
+            forward_trusted_only: self.forward_trusted_only.then_some(true),
+            ..HostChange::default()
+        };
+        if change == HostChange::default() {
+            return Ok(());
+        }
         let reply = ask_cvland(&self.cvland_socket(daemon)?, &HostRequest::Set(change)).await;
         let failure = "cannot join, because cvland did not save the setting \
-            --offered-routes-only; restart cvland, then try again";
+            --offered-routes-only or --forward-trusted-only; restart cvland, then try again";
         reply.context(failure)?.context(failure).map(drop)
     }
 
