@@ -40,6 +40,9 @@ stages_prepare
 lane simulation
 lane fleet builder kubernetes terraform torture cuts rust browser
 # `packages` mostly waits for timers, so it runs beside the many containers of `fleet`.
-lane packages story resolvers recipes contract upgrade years conditions providers
+lane packages story resolvers recipes contract upgrade conditions providers
+wait
+# Its memory test takes half an hour of CPU time, so it needs every core.
+lane years
 wait
 stages_report
