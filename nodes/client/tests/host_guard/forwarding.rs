@@ -10,12 +10,15 @@ use crate::namespaces::{Netns, Pings, wait_for};
 use crate::{Daemon, Lan, connected, routed, web_page};
 use cvlan_link::local::Request;
 use cvlan_testkit::skip;
+use std::time::{Duration, Instant};
 
 const PEER: [&str; 2] = ["10.77.0.2", "fd77::2"];
 /// The rules of NetworkManager.
 const SHARING: &str =
     "add rule inet shared out ip saddr 192.168.7.0/24 ip daddr != 192.168.7.0/24 masquerade
     add rule inet shared out ip6 saddr fd07::/64 ip6 daddr != fd07::/64 masquerade";
+/// Without an event, the guard compares its rules this often.
+const PERIODIC_CHECK: Duration = Duration::from_secs(30);
 const ADVICE: &str = "--trusted-interfaces 'lan'";
 
 fn set_nat_rules(machine: &Netns, rules: &str) {
@@ -104,6 +107,23 @@ fn every_nat_rule_makes_a_gateway_until_root_limits_it() {
 }
 
 #[test]
+fn a_saved_ruleset_does_not_lift_the_limit() {
+    let Some((a, _b, daemon_a, _daemon_b)) = connected().filter(|_| has_nft()) else { return };
+    let lan = start_hotspot(&a.netns);
+    wait_for_access(&lan, true);
+    let saved = a.dir.path().join("saved.nft");
+    let ruleset = output(&a.netns, "nft list ruleset");
+    std::fs::write(&saved, format!("flush ruleset\n{ruleset}")).unwrap();
+    limit(&a.netns, &daemon_a);
+
+    output(&a.netns, &format!("nft -f {}", saved.display()));
+    let loaded = Instant::now();
+    wait_for("the limit", || output(&a.netns, "nft list ruleset").contains("goto refused"));
+    assert!(loaded.elapsed() < PERIODIC_CHECK / 2, "the load itself must wake the guard");
+    assert!(!lan.there.pings(PEER[0]));
+}
+
+#[test]
 fn a_rule_of_iptables_legacy_brings_the_warning_without_another_change() {
     let Some((a, _b, daemon_a, _daemon_b)) = connected().filter(|_| has_nft()) else { return };
     let listing = a.netns.command("iptables-legacy").args(["-t", "nat", "-S"]).output();
@@ -149,6 +169,10 @@ fn the_guard_precedes_the_tunnel_after_up_and_after_a_restart() {
 fn a_hotspot_that_is_an_inbound_subnet_keeps_its_addresses() {
     let Some((a, b, daemon_a, daemon_b)) = connected().filter(|_| has_nft()) else { return };
     let lan = start_hotspot(&a.netns);
+    output(
+        &a.netns,
+        "nft 'table inet early { chain out { type nat hook postrouting priority 0; iifname lan masquerade; }; }'",
+    );
     let inbound = ["192.168.7.0/24 inbound", "fd07::/64 inbound"];
     let peer = b.peer(daemon_b.public_key(), &["192.0.2.2:51820"]);
     daemon_a.apply_config(routed(&a, &peer, (&[], &inbound), false));

@@ -81,7 +81,8 @@ impl GuardRules<'_> {
             let ip = family(subnet.addr());
             format!("{} {} snat {ip} to {ip} saddr", from_network(subnet), self.requests())
         });
-        let mut rules = self.untrusted_rules("nat hook postrouting priority 99");
+        // No NAT chain can have a lower priority.
+        let mut rules = self.untrusted_rules("nat hook postrouting priority -199");
         // The machine's own packets have no input interface.
         rules.extend(keep.map(|it| format!("meta iif != 0 {it}")));
         chain("inbound_sources", &rules)

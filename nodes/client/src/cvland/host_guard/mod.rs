@@ -61,7 +61,7 @@ pub struct HostGuard {
     ifname: String,
     table: FilterTable,
     table_watch: TableWatch,
-    /// A new NAT rule ends the stateless rules, which cannot tell its replies.
+    /// A new NAT rule ends the stateless rules, which cannot tell its replies. A saved ruleset may bring older rules back.
     ruleset_watch: TableWatch,
     is_stateless: bool,
     network: Watch,
@@ -200,7 +200,12 @@ impl HostGuard {
                     self.reload_reported_until = None;
                 }
                 () = self.network.changed() => {}
-                () = self.ruleset_watch.ruleset_changed(), if self.is_stateless => {}
+                () = async {
+                    match self.is_stateless {
+                        true => self.ruleset_watch.ruleset_changed().await,
+                        false => self.ruleset_watch.named_changed(self.table.name()).await,
+                    }
+                } => {}
             }
             // A firewall reload wakes several watches. Once the table is back, its own watch no longer shows the loss.
             if let Some(loss) = self.table_watch.rules_lost().now_or_never() {
