@@ -62,9 +62,6 @@ fn a_deleted_users_name_is_freed_by_the_whole_repository_and_not_by_one_file() {
 
     shell.run("user delete ann --yes").ok();
     apply("./acme/main.yaml").ok();
-    std::fs::create_dir(shell.dir.path().join("copy")).unwrap();
-    save(&shell, "copy/main.yaml", FILE);
-    apply("./copy").ok();
     shell.with_stdin(&create, "correct-horse-battery").ok();
     let stale = apply("./acme");
     assert!(stale.exit == 1 && stale.err.contains("deleted user ann"), "{stale:?}");

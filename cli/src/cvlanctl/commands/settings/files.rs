@@ -17,7 +17,7 @@ use serde_saphyr::Spanned;
 use sha2::{Digest as _, Sha256};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 /// Maximum number of files in one command.
@@ -71,7 +71,7 @@ fn as_invalid(failure: Failure) -> Failure {
     }
 }
 
-/// Identifies the arguments by their number and a hash of their names, without the paths of a checkout. A directory's files
+/// Identifies the arguments by their number, the base names of the files, and those of the directories. A directory's files
 /// count as that directory if there are several, and none is missing. `None` if one is a pipe, which could carry anything.
 pub fn input_label(arguments: &[String]) -> Option<String> {
     let mut directories = Vec::new();
@@ -93,12 +93,15 @@ pub fn input_label(arguments: &[String]) -> Option<String> {
             false => files.extend(paths),
         }
     }
-    let mut names =
-        Vec::from_iter(directories.iter().chain(&files).filter_map(|it| it.file_name()));
+    let count = format!("{}d{}f", directories.len(), files.len());
+    Some([count, hash_of_names(&files), hash_of_names(&directories)].join("-"))
+}
+
+fn hash_of_names(paths: &[PathBuf]) -> String {
+    let mut names = Vec::from_iter(paths.iter().filter_map(|it| it.file_name()));
     names.sort();
     let hash = Sha256::digest(names.join("/".as_ref()).as_encoded_bytes());
-    let hash = u64::from_be_bytes(*hash.first_chunk()?);
-    Some(format!("{}d{}f-{hash:016x}", directories.len(), files.len()))
+    hash.iter().take(6).map(|it| format!("{it:02x}")).collect()
 }
 
 fn is_directory(argument: &str) -> bool {

@@ -59,9 +59,9 @@ struct Input {
     /// Discard the edits of these events, which --fail-on-drift has listed. Put this option after the files
     #[arg(long, value_name = "EVENT", num_args = 1.., value_delimiter = ',', requires = "fail_on_drift")]
     overwrite: Vec<u64>,
-    /// Name this set of files, if the arguments do not. An apply without a deleted user's name frees that name for the
-    /// same files
-    #[arg(long, value_name = "NAME", requires = "fail_on_drift")]
+    /// Identify this set of files, if its file names change or it comes from standard input. --fail-on-drift lets files
+    /// use a deleted user's name again once the same files were applied without it
+    #[arg(long, value_name = "NAME")]
     input_label: Option<String>,
     /// Fail if more than N pairs of machines lose access
     #[arg(long, value_name = "N")]
@@ -144,7 +144,7 @@ impl Input {
                         refuse_unchecked: self.safeguards.refuse_unchecked(),
                         fail_on_drift: self.fail_on_drift.then_some(true),
                         overwrite: (!overwrite.is_empty()).then(|| overwrite.into()),
-                        input_label: label.filter(|_| self.fail_on_drift),
+                        input_label: label,
                         accept_machines: self.accept_machines.then_some(true),
                         renumber: self.renumber.then_some(true),
                         ..Default::default()

@@ -34,15 +34,38 @@ pub(in crate::document) fn acknowledge(
     wanted: &[ResourceChange],
     plan: &mut Plan,
 ) {
-    let ledger = &before.tenant.ledger;
-    let has_pipeline = ledger.has_pipeline();
-    // An apply without the check writes no event for this alone.
+    let Some(settings) = &request.settings else { return };
+    let has_event = plan.basis.acknowledged.is_some();
+    let has_pipeline = before.tenant.ledger.has_pipeline();
+    // An apply without the check writes no event for its agreement alone.
     let is_files = request.fail_on_drift()
-        || !has_pipeline
-            && plan.basis.acknowledged.is_some()
-            && before.state.system.feature_level >= LEVEL_12;
-    let Some(settings) = request.settings.as_ref().filter(|_| is_files) else { return };
+        || !has_pipeline && has_event && before.state.system.feature_level >= LEVEL_12;
+    let mut agreed = Vec::new();
+    if is_files {
+        let scope = Scope::new(planner, request, settings);
+        agreed = agreed_edits(&scope, before, wanted, plan);
+    }
+    agreed.extend(History::new(planner, settings).record(has_event));
+    let is_new =
+        planner.new_devices.is_some() || !plan.items.is_empty() || has_event || !has_pipeline;
+    if agreed.is_empty() && !(is_files && is_new) {
+        return;
+    }
+    let references = plan.basis.acknowledged.get_or_insert_default();
+    // The log looks for it in the first item.
+    references.items.splice(..0, planner.new_devices.clone().filter(|_| is_files));
+    references.items.extend(agreed);
+    references.outline = planner.outline;
+    references.checked_drift = request.fail_on_drift().then_some(true);
+}
 
+fn agreed_edits(
+    scope: &Scope<'_>,
+    before: Lookup<'_>,
+    wanted: &[ResourceChange],
+    plan: &Plan,
+) -> Vec<v1::LedgerReference> {
+    let ledger = &before.tenant.ledger;
     let touched = |items: &[ResourceChange]| -> BTreeSet<EntryKey> {
         let edits = items.iter().flat_map(|it| overwrites(before, it)).flat_map(|it| it.edits);
         edits.map(|it| it.entry.key.clone()).collect()
@@ -52,7 +75,6 @@ pub(in crate::document) fn acknowledge(
     } else {
         &touched(wanted) - &touched(&plan.items)
     };
-    let scope = Scope::new(planner, request, settings);
     // A full ledger has more edits than one apply can end.
     let others = DriftEntry::all(ledger).filter(|it| it.slot != Slot::FORGOTTEN);
     let edits = Slot::FORGOTTEN.edits(ledger).into_iter().chain(others);
@@ -62,25 +84,7 @@ pub(in crate::document) fn acknowledge(
         let unmanaged = unmanaged.map(|part| edit.slot.new_reference(&part, edit.event));
         Vec::from_iter(unmanaged.chain([edit.entry.key.to_reference(edit.entry.seq)]))
     });
-    let mut agreed = Vec::from_iter(agreed.take(AGREED_MAX));
-    // Only a checked plan shows that the document names no deleted user.
-    if planner.fails_on_drift() {
-        agreed.extend(History::new(planner, settings).record());
-    }
-    if agreed.is_empty()
-        && planner.new_devices.is_none()
-        && plan.items.is_empty()
-        && plan.basis.acknowledged.is_none()
-        && has_pipeline
-    {
-        return;
-    }
-    let references = plan.basis.acknowledged.get_or_insert_default();
-    // The log looks for it in the first item.
-    references.items.splice(..0, planner.new_devices.clone());
-    references.items.extend(agreed);
-    references.outline = planner.outline;
-    references.checked_drift = request.fail_on_drift().then_some(true);
+    agreed.take(AGREED_MAX).collect()
 }
 
 /// What a document manages.

@@ -1,4 +1,4 @@
-//! The form in which the ledger remembers a checked apply.
+//! The form in which the ledger remembers an apply.
 
 use crate::document::entries::EntryId;
 use cvlan_core::id::Seq;
@@ -30,8 +30,10 @@ pub(super) enum Item<'d> {
     Policy,
     /// The witness of an empty document.
     Nothing,
-    /// Its plan has checked each place that names a user.
-    AllUsers,
+    /// It may free a name for the owners of nodes.
+    FreesOwners,
+    /// It may free a name everywhere, because its caller may list users.
+    FreesAll,
 }
 
 impl Item<'_> {
@@ -44,7 +46,8 @@ impl Item<'_> {
             }
             Self::Policy => (WITNESS, "policy".to_owned()),
             Self::Nothing => (WITNESS, String::new()),
-            Self::AllUsers => (FLAG, "users".to_owned()),
+            Self::FreesOwners => (FLAG, "owners".to_owned()),
+            Self::FreesAll => (FLAG, "all".to_owned()),
         };
         let hash = Sha256::digest(text).first_chunk().map_or(0, |it| u32::from_be_bytes(*it));
         hash & !TYPE_MASK | item_type
@@ -75,8 +78,8 @@ impl Fingerprint {
         !self.0.is_disjoint(&other.0)
     }
 
-    pub fn names_only_users_of(&self, other: &Self) -> bool {
-        self.0.difference(&other.0).all(|it| it & TYPE_MASK != USER)
+    pub fn users(&self) -> impl Iterator<Item = &u32> {
+        self.0.iter().filter(|it| *it & TYPE_MASK == USER)
     }
 
     /// The reference that stores a [`StoredApply`].
@@ -95,7 +98,7 @@ impl fmt::Display for Fingerprint {
 pub(super) struct StoredApply {
     pub label: String,
     pub fingerprint: Fingerprint,
-    /// The event of the last deletion of a user that its plan has seen, or 0.
+    /// The event of the last deletion of a user whose name it has rightly used again, or 0.
     pub deletion: u64,
     pub time_ms: u64,
     seq: Seq,

@@ -49,6 +49,13 @@ pub(super) fn parse_options(
     request: &v1::ApplyRequest,
     context: &Context,
 ) -> Result<Option<BTreeSet<u64>>, Rejection> {
+    let label = request.input_label();
+    let is_plain = label.bytes().all(|it| it.is_ascii_alphanumeric() || it == b'-');
+    if !is_plain || label.len() > INPUT_LABEL_BYTES_MAX {
+        return Err(invalid(format!(
+            "`inputLabel` may have at most {INPUT_LABEL_BYTES_MAX} letters, digits and hyphens"
+        )));
+    }
     if !request.fail_on_drift() {
         let is_stray = request.overwrite.is_some();
         return if is_stray {
@@ -61,13 +68,6 @@ pub(super) fn parse_options(
         return Err(invalid("`failOnDrift` and `keepRestrictions` exclude each other; remove one"));
     }
     level_needed(context.level, LEVEL_12)?;
-    let label = request.input_label();
-    let is_plain = label.bytes().all(|it| it.is_ascii_alphanumeric() || it == b'-');
-    if !is_plain || label.len() > INPUT_LABEL_BYTES_MAX {
-        return Err(invalid(format!(
-            "`inputLabel` may have at most {INPUT_LABEL_BYTES_MAX} letters, digits and hyphens"
-        )));
-    }
     let parse = |text: String| {
         text.parse()
             .map_err(|_| invalid(format!("`overwrite`: {text:?} is not the number of an event")))

@@ -1,10 +1,10 @@
 //! Decides whether a document's repository has been without a deleted user's name.
 //!
-//! Each checked apply stores a *fingerprint* of its document. It is of the same repository as a later document if that has one
-//! of its *witnesses*. Those are a few settings, and each setting is managed in only one repository.
+//! An apply stores a *fingerprint* of its document. It is of the same repository as a later document if that has one of its
+//! *witnesses*. Those are a few settings, and each setting is managed in only one repository.
 //!
-//! The last apply of the same files decides, which is the one with the same `inputLabel`. Without one, any apply counts that
-//! has left out nothing else, and so was more than a part of the files.
+//! An apply frees a name if no later one has named that user, and if it had all of the files. Its `inputLabel` may show that.
+//! Otherwise it must have left out nothing else.
 
 use super::agreement::Scope;
 use super::fingerprint::{Fingerprint, Item, StoredApply};
@@ -31,25 +31,50 @@ pub(super) fn user_of<'e>((kind, key): &'e EntryId, entry: &'e Value) -> Option<
     if *kind == ResourceKind::User { Some(key) } else { entry.get("owner").and_then(Value::as_str) }
 }
 
+/// What the labels of two applies of one repository have in common. Each variant stands for one more part of a label.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Likeness {
+    None,
+    /// The number of arguments, unless one label is missing.
+    Count,
+    /// The names of the file arguments. Those of directories may differ between two checkouts.
+    FileNames,
+    All,
+}
+
+impl Likeness {
+    fn of(a: &str, b: &str) -> Self {
+        match a.split('-').zip(b.split('-')).take_while(|(a, b)| a == b).count() {
+            _ if a.is_empty() || b.is_empty() => Self::Count,
+            _ if a == b => Self::All,
+            0 => Self::None,
+            1 => Self::Count,
+            _ => Self::FileNames,
+        }
+    }
+}
+
 /// A stored apply, compared with the planned document.
 struct Earlier {
     apply: StoredApply,
     /// The document has one of its witnesses.
     is_same_repository: bool,
-    has_same_files: bool,
+    likeness: Likeness,
     has_common_entry: bool,
     /// The document's entries that it lacked.
     absent: OnceCell<Vec<Rc<Resource>>>,
 }
 
 impl Earlier {
-    /// Returns true if it named the user whom the event has deleted.
+    /// Returns true if it may be a version of the document, and named the user whom the event has deleted.
     fn named(&self, user: &str, deletion: u64) -> bool {
-        self.apply.deletion < deletion && self.apply.fingerprint.has(Item::User(user))
+        self.has_common_entry
+            && self.apply.deletion < deletion
+            && self.apply.fingerprint.has(Item::User(user))
     }
 }
 
-/// The checked applies before a document, the oldest first.
+/// The applies before a document, the oldest first.
 pub(super) struct History<'d> {
     document: Document<'d>,
     applies: Vec<Earlier>,
@@ -60,13 +85,20 @@ impl<'d> History<'d> {
     pub fn new(planner: &'d Planner, settings: &'d v1::Settings) -> Self {
         let document = Document { planner, settings, entries: entries_of(settings) };
         let witnesses = Fingerprint::from_iter(document.witnesses().chain([Item::Nothing]));
+        let strong =
+            Fingerprint::from_iter(document.witnesses().filter(|it| document.weakness(it) == 0));
         let entries = Fingerprint::from_iter(document.entries.keys().map(Item::Entry));
-        let label = &planner.input_label;
         let applies = StoredApply::all(&planner.original.ledger).into_iter().map(|apply| {
             let is_same_repository = apply.fingerprint.intersects(&witnesses);
+            // Two repositories may have the same names.
+            let limit = match is_same_repository {
+                true if apply.fingerprint.intersects(&strong) => Likeness::All,
+                true => Likeness::FileNames,
+                false => Likeness::None,
+            };
             Earlier {
                 is_same_repository,
-                has_same_files: is_same_repository && !label.is_empty() && apply.label == *label,
+                likeness: Likeness::of(&apply.label, &planner.input_label).min(limit),
                 has_common_entry: is_same_repository || apply.fingerprint.intersects(&entries),
                 absent: OnceCell::new(),
                 apply,
@@ -77,18 +109,18 @@ impl<'d> History<'d> {
 
     /// Returns true if entries of this kind may use the name of the user whom the event has deleted.
     pub fn frees(&self, user: &str, deletion: u64, kind: ResourceKind) -> bool {
-        let is_stale = |it: &&Earlier| it.has_common_entry && it.named(user, deletion);
-        let later = self.applies.iter().rev().take_while(|it| !is_stale(it));
-        // For a caller who may not list users, a plan checks only the owners of nodes.
-        let is_checked =
-            |it: &&Earlier| kind == ResourceKind::Node || it.apply.fingerprint.has(Item::AllUsers);
-        let mut later = later.filter(|it| it.is_same_repository).filter(is_checked);
-        if self.applies.iter().any(|it| it.has_same_files) {
-            return later.any(|it| it.has_same_files);
-        }
-        let stale = self.applies.iter().filter(is_stale).filter(|it| it.is_same_repository);
+        let stale =
+            self.applies.iter().filter(|it| it.is_same_repository && it.named(user, deletion));
         let stale = Vec::from_iter(stale.map(|it| &it.apply.fingerprint));
-        later.any(|it| self.had_all_files(it, user, &stale))
+        // Once the files' names are known to last, other names mean other files.
+        let has_names = self.applies.iter().any(|it| it.likeness >= Likeness::FileNames);
+        let needed = if has_names { Likeness::FileNames } else { Likeness::Count };
+        let authority = if kind == ResourceKind::Node { Item::FreesOwners } else { Item::FreesAll };
+
+        let later = self.applies.iter().rev().take_while(|it| !it.named(user, deletion));
+        let mut later =
+            later.filter(|it| it.likeness >= needed && it.apply.fingerprint.has(authority));
+        later.any(|it| it.likeness == Likeness::All || self.had_all_files(it, user, &stale))
     }
 
     /// Returns true if the apply lacked only the user's own entries, and those that the files have gained since. `stale` has
@@ -107,44 +139,72 @@ impl<'d> History<'d> {
             let all = self.resources.get_or_init(|| self.document.resources());
             all.iter().filter(|it| !apply.fingerprint.has(Item::Entry(&it.id))).cloned().collect()
         });
-        has_same_shape(&apply.label, &self.document.planner.input_label)
-            && absent.iter().all(|it| it.user.as_deref() == Some(user) || !was_in_files(it))
+        absent.iter().all(|it| it.user.as_deref() == Some(user) || !was_in_files(it))
     }
 
     /// The references that store the document's fingerprint in place of its predecessor's, unless they would change nothing.
-    pub fn record(&self) -> Vec<LedgerReference> {
+    /// Without the check, an apply gets an event for them alone only if it frees a name.
+    pub fn record(&self, has_event: bool) -> Vec<LedgerReference> {
         let planner = self.document.planner;
         if planner.scratch.state.system.feature_level < LEVEL_13 {
             return Vec::new();
         }
-        let is_deletion = |it: &DriftEntry| matches!(it.slot.identity, Identity::DeletedUser(_));
-        let deletions = DriftEntry::all(&planner.original.ledger).filter(is_deletion);
-        let deletion = deletions.map(|it| it.event).max().unwrap_or(0);
+        let deletions =
+            Vec::from_iter(DriftEntry::all(&planner.original.ledger).filter_map(|it| {
+                let Identity::DeletedUser(name) = it.slot.identity else { return None };
+                Some((name, it.event))
+            }));
         let fingerprint = self.document.fingerprint();
+        let is_wanted = match (planner.fails_on_drift(), fingerprint.has(Item::FreesOwners)) {
+            (true, _) => true,
+            (false, false) => has_event && fingerprint.users().next().is_some(),
+            (false, true) => has_event || self.drops_name(&fingerprint, !deletions.is_empty()),
+        };
+        if !is_wanted {
+            return Vec::new();
+        }
 
-        let is_equal = |it: &StoredApply| {
-            it.label == planner.input_label
-                && it.deletion >= deletion
-                && it.fingerprint == fingerprint
+        let deletion = self.agreed_deletion(&fingerprint, &deletions);
+        let closest = self.applies.iter().map(|it| it.likeness).fold(Likeness::Count, Ord::max);
+        let is_equal = |it: &Earlier| {
+            it.likeness >= closest
+                && it.apply.label.is_empty() == planner.input_label.is_empty()
+                && it.apply.deletion >= deletion
+                && it.apply.fingerprint == fingerprint
         };
-        let is_overtaken = |it: &Earlier| {
-            it.is_same_repository && !it.apply.fingerprint.names_only_users_of(&fingerprint)
+        let is_contrary = |it: &Earlier| {
+            !it.apply.fingerprint.users().eq(fingerprint.users())
+                && (it.is_same_repository
+                    || deletions.iter().any(|(user, event)| it.named(user, *event)))
         };
-        let last = self.applies.iter().rfind(|it| is_equal(&it.apply) || is_overtaken(it));
-        if last.is_some_and(|it| is_equal(&it.apply)) {
+        if self.applies.iter().rfind(|it| is_equal(it) || is_contrary(it)).is_some_and(is_equal) {
             return Vec::new();
         }
         let replaced = self.applies.iter().filter(|it| {
-            it.has_same_files && (planner.shows_users || !it.apply.fingerprint.has(Item::AllUsers))
+            let is_covered = |item| fingerprint.has(item) || !it.apply.fingerprint.has(item);
+            it.likeness == Likeness::All
+                && is_covered(Item::FreesOwners)
+                && is_covered(Item::FreesAll)
         });
         let addition = fingerprint.addition(&planner.input_label, deletion);
         replaced.map(|it| it.apply.removal()).chain([addition]).collect()
     }
-}
 
-/// A label begins with the number of files and directories. Without a label, that is unknown.
-fn has_same_shape(a: &str, b: &str) -> bool {
-    a.is_empty() || b.is_empty() || a.split('-').next() == b.split('-').next()
+    /// If the repository has no fingerprint yet, it may have named any deleted user.
+    fn drops_name(&self, fingerprint: &Fingerprint, has_deletions: bool) -> bool {
+        let last = self.applies.iter().rfind(|it| it.likeness >= Likeness::Count);
+        last.map_or(has_deletions, |it| !it.apply.fingerprint.users().eq(fingerprint.users()))
+    }
+
+    /// The last deletion of a user whose name the document uses again. A plan without the check has not shown that it may.
+    fn agreed_deletion(&self, fingerprint: &Fingerprint, deletions: &[(String, u64)]) -> u64 {
+        let planner = self.document.planner;
+        let kind = if planner.shows_users { ResourceKind::User } else { ResourceKind::Node };
+        let named = deletions.iter().filter(|(user, _)| fingerprint.has(Item::User(user)));
+        let is_agreed = planner.fails_on_drift()
+            || named.clone().all(|(user, event)| self.frees(user, *event, kind));
+        named.map(|it| it.1).max().filter(|_| is_agreed).unwrap_or(0)
+    }
 }
 
 /// An entry that an earlier apply of the same files may have had.
@@ -218,20 +278,23 @@ impl Document<'_> {
         self.settings.policy.iter().map(|_| Item::Policy).chain(settings)
     }
 
-    /// Takes the best evidence that the document has, from all over it.
-    fn best_witnesses(&self) -> Vec<Item<'_>> {
-        let weakness = |witness: &Item<'_>| match witness {
+    fn weakness(&self, witness: &Item<'_>) -> u8 {
+        match witness {
             // An outdated repository has that entry too.
             Item::Setting(id, _) if self.is_of_deleted_user(id, &self.entries[*id]) => 3,
             // Two repositories may well list the same entry, or repeat a CVLAN's settings.
             Item::Setting(_, "") => 2,
             Item::Setting((ResourceKind::Cvlan, _), _) => 1,
             _ => 0,
-        };
-        let Some(best) = self.witnesses().map(|it| weakness(&it)).min() else {
+        }
+    }
+
+    /// Takes the best evidence that the document has, from all over it.
+    fn best_witnesses(&self) -> Vec<Item<'_>> {
+        let Some(best) = self.witnesses().map(|it| self.weakness(&it)).min() else {
             return vec![Item::Nothing];
         };
-        let found = Vec::from_iter(self.witnesses().filter(|it| weakness(it) == best));
+        let found = Vec::from_iter(self.witnesses().filter(|it| self.weakness(it) == best));
         let step = found.len().div_ceil(WITNESSES_MAX);
         found.into_iter().step_by(step).collect()
     }
@@ -241,7 +304,11 @@ impl Document<'_> {
         let users = self.entries.iter().filter_map(|(id, it)| user_of(id, it));
         let users = users.chain(terms.iter().filter_map(|it| it.strip_prefix("user:")));
         let items = self.entries.keys().map(Item::Entry).chain(users.map(Item::User));
-        let is_checked = self.planner.shows_users.then_some(Item::AllUsers);
-        items.chain(self.best_witnesses()).chain(is_checked).collect()
+        // Once a pipeline checks for drift, an apply without the check is an edit outside its files.
+        let is_files =
+            self.planner.fails_on_drift() || !self.planner.original.ledger.has_pipeline();
+        let all = self.planner.shows_users.then_some(Item::FreesAll);
+        let authority = all.into_iter().chain([Item::FreesOwners]).filter(|_| is_files);
+        items.chain(self.best_witnesses()).chain(authority).collect()
     }
 }

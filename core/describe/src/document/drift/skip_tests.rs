@@ -414,7 +414,7 @@ fn a_part_of_the_files_frees_no_name_for_all_of_them() {
             w.run(&stale).unwrap();
             dropped["groups"]["dba"] = json!({"users": []});
         } else {
-            w.run(&request(dropped.clone(), &[])).unwrap();
+            w.run(&request(with(&json!({"groups": {"other": {}}}), omitted), &[])).unwrap();
         }
         let deletion = delete_user(&w, "ann");
         let event = by_hand(&mut w, deletion);
@@ -453,16 +453,23 @@ fn the_commit_that_uses_a_name_again_may_also_add_remove_and_rename_entries() {
     assert_eq!(drift(&mut w, &files(users, groups)), NONE);
 }
 
-/// The labels of three commits: the same files, none, an upgraded `cvlanctl`, and files with temporary names.
-const LABELS: [[&str; 3]; 4] = [["1d-a"; 3], [""; 3], ["", "", "1d-a"], ["1f-a", "1f-b", "1f-c"]];
+/// The labels of three commits: the same files, none, an upgraded `cvlanctl`, temporary files, and a second checkout.
+const LABELS: [[&str; 3]; 5] = [
+    ["1d-0-a"; 3],
+    [""; 3],
+    ["", "", "1d-0-a"],
+    ["1f-a-0", "1f-b-0", "1f-c-0"],
+    ["1d-0-a", "1d-0-b", "1d-0-a"],
+];
 
 #[test]
 fn files_may_drop_a_name_before_its_user_is_deleted() {
     for (labels, [named, dropped]) in LABELS.iter().flat_map(|a| places().map(|b| (a, b))) {
         let mut w = office();
         w.ok(user_create(Some(1), 2, "bob", "basic"));
-        w.run(&labelled(labels[0], &dropped)).unwrap();
-        w.run(&labelled(labels[0], &named)).unwrap();
+        for settings in [&dropped, &named, &dropped, &named] {
+            w.run(&labelled(labels[0], settings)).unwrap();
+        }
         let mut stale = w.clone();
         w.run(&labelled(labels[1], &dropped)).unwrap();
         let reused = labelled(labels[2], &named);
@@ -504,6 +511,89 @@ fn a_revert_may_use_a_name_again_if_the_same_files_have_dropped_it() {
     w.ok(delete_user(&w, "ann"));
     w.ok(user_create(Some(1), 3, "ann", "basic"));
     assert_eq!(drift(&mut w, &labelled("1d-a", &named)), NONE);
+}
+
+#[test]
+fn a_pipeline_may_check_its_plan_and_apply_without_the_check() {
+    let unchecked = |settings| v1::ApplyRequest { fail_on_drift: None, ..labelled("1d", settings) };
+    let cases = places();
+    for ([named, dropped], is_recorded) in cases.iter().flat_map(|it| [(it, true), (it, false)]) {
+        let mut w = office();
+        w.ok(user_create(Some(1), 2, "bob", "basic"));
+        is_recorded.then(|| w.run(&unchecked(named)).unwrap());
+        let deletion = delete_user(&w, "ann");
+        let event = by_hand(&mut w, deletion);
+        let check = |w: &World| drift(&mut w.clone(), &labelled("1d", named));
+        assert_eq!(check(&w), [event], "{named}");
+
+        w.run(&unchecked(dropped)).unwrap();
+        let seq = w.seq;
+        w.run(&unchecked(dropped)).unwrap();
+        assert_eq!(w.seq, seq, "an unchanged repository writes no event");
+        w.ok(user_create(Some(1), 3, "ann", "basic"));
+        assert_eq!(check(&w), NONE, "{named}");
+        w.run(&unchecked(named)).unwrap();
+        assert_eq!(check(&w), NONE, "{named}");
+    }
+}
+
+#[test]
+fn beside_a_pipeline_an_apply_without_the_check_may_name_a_user_but_frees_no_name() {
+    let unchecked = |settings| v1::ApplyRequest { fail_on_drift: None, ..labelled("1d", settings) };
+    let named = json!({"users": {"ann": {"role": "tenantadmin"}}, "policy": {}});
+    let dropped = json!({"groups": {"new": {}}, "policy": {}});
+    let mut w = office();
+    w.run(&labelled("1d", &json!({"policy": {}}))).unwrap();
+    w.run(&unchecked(&named)).unwrap();
+    let deletion = delete_user(&w, "ann");
+    let event = by_hand(&mut w, deletion);
+    w.run(&unchecked(&dropped)).unwrap();
+    assert_eq!(drift(&mut w, &labelled("1d", &named)), [event]);
+    w.run(&labelled("1d", &dropped)).unwrap();
+    assert_eq!(drift(&mut w, &labelled("1d", &named)), NONE);
+}
+
+#[test]
+fn only_the_same_files_free_a_name_without_listing_the_rest() {
+    let cvlans = json!({"net": {"selfService": false}});
+    let part = json!({"cvlans": cvlans, "groups": {"ops": {"description": "x"}}});
+    let mut all = part.clone();
+    all["users"] = json!({"ann": {"role": "member"}});
+    // Two other repositories with the same name, and one file of a generated document.
+    for (label, other) in [
+        ("1f-all-0", json!({})),
+        ("1f-all-0", json!({"cvlans": cvlans})),
+        ("1f-part-0", part.clone()),
+    ] {
+        let mut w = office();
+        w.run(&labelled("1f-all-0", &all)).unwrap();
+        let deletion = delete_user(&w, "ann");
+        let event = by_hand(&mut w, deletion);
+        w.run(&labelled(label, &other)).unwrap();
+        assert_eq!(drift(&mut w, &labelled("1f-all-0", &all)), [event], "{other}");
+    }
+}
+
+#[test]
+fn files_free_a_name_although_other_files_were_equal_first() {
+    let mut w = office();
+    let named = labelled("1f-all-0", &json!({"users": {"ann": {}}, "policy": {}}));
+    w.run(&named).unwrap();
+    w.ok(delete_user(&w, "ann"));
+    for label in ["1f-copy-0", "1f-all-0"] {
+        w.run(&labelled(label, &json!({"policy": {}}))).unwrap();
+    }
+    assert_eq!(drift(&mut w, &named), NONE);
+}
+
+#[test]
+fn unchanged_files_with_temporary_names_write_no_event() {
+    let mut w = office();
+    let files = json!({"users": {"ann": {"role": "member"}}});
+    w.run(&labelled("1f-a-0", &files)).unwrap();
+    let seq = w.seq;
+    w.run(&labelled("1f-b-0", &files)).unwrap();
+    assert_eq!(w.seq, seq);
 }
 
 #[test]

@@ -280,8 +280,8 @@ export interface ApplyRequest {
     | Array<any>
     | undefined;
   /**
-   * With fail_on_drift. Names the document's files, in at most 63 letters, digits and hyphens. A document that drops a
-   * deleted user's name frees it for the same label, and never for a label that differs before its first hyphen.
+   * Names the document's files, in at most 63 letters, digits and hyphens. A document that drops a deleted user's name
+   * frees it for the same label, and never for a label that differs before its first hyphen.
    */
   inputLabel?: string | undefined;
 }
