@@ -279,9 +279,11 @@ impl Document<'_> {
     }
 
     fn weakness(&self, witness: &Item<'_>) -> u8 {
+        let is_outdated =
+            |id| self.entries.get(id).is_some_and(|it| self.is_of_deleted_user(id, it));
         match witness {
             // An outdated repository has that entry too.
-            Item::Setting(id, _) if self.is_of_deleted_user(id, &self.entries[*id]) => 3,
+            Item::Setting(id, _) if is_outdated(*id) => 3,
             // Two repositories may well list the same entry, or repeat a CVLAN's settings.
             Item::Setting(_, "") => 2,
             Item::Setting((ResourceKind::Cvlan, _), _) => 1,
