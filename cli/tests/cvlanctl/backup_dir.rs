@@ -442,7 +442,8 @@ fn a_reverted_controller_adds_nothing_to_the_newer_backup() {
     host.await_status("has events that this controller lacks");
     host.sh("diff -r before backups");
 
-    host.sh("mv backups newer && mkdir backups");
+    // A scheduled backup may create the directory first.
+    host.sh("mv backups newer && mkdir -p backups");
     host.await_status("was replaced");
     host.sh("rm data/backup-marker");
     host.await_backup();

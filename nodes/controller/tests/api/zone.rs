@@ -38,9 +38,11 @@ async fn with_name_server(address: SocketAddr) -> Controller {
     Controller::with(|dir| Options { dns_listen: vec![address], ..options(dir) }).await
 }
 
+/// The controller's other listeners get ephemeral ports at each start, and would keep this one if it were among them.
 fn free_address() -> SocketAddr {
-    let [port] = free_ports();
-    SocketAddr::from(([127, 0, 0, 1], port))
+    let [ephemeral] = free_ports();
+    let mut below = (1_024..=ephemeral / 2).rev().map(|it| SocketAddr::from(([127, 0, 0, 1], it)));
+    below.find(|it| std::net::TcpListener::bind(it).is_ok()).unwrap()
 }
 
 /// A query for the TXT record of the challenge for [`NAS`].
