@@ -119,6 +119,7 @@ fn a_saved_ruleset_does_not_lift_the_limit() {
     output(&a.netns, &format!("nft -f {}", saved.display()));
     let loaded = Instant::now();
     wait_for("the limit", || output(&a.netns, "nft list ruleset").contains("goto refused"));
+    // Real time: only the time tells the two wake-ups apart, and the event needs a fraction of a second.
     assert!(loaded.elapsed() < PERIODIC_CHECK / 2, "the load itself must wake the guard");
     assert!(!lan.there.pings(PEER[0]));
 }

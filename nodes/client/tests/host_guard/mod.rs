@@ -292,7 +292,8 @@ fn an_interface_stays_internal_if_its_next_hop_is_the_host_itself() {
         ip link add docker1 up type bridge; ip addr add 172.18.0.1/16 dev docker1",
     );
     let is_trusted = |bridge: &str| {
-        output(&a.netns, "nft list ruleset").contains(&format!("iifname \"{bridge}\" accept"))
+        let chain = output(&a.netns, "nft list chain inet cvlan-host-51820 from_trusted || true");
+        chain.contains(&format!("iifname \"{bridge}\" accept"))
     };
     wait_for("both bridges are trusted", || is_trusted("docker1") && is_trusted("pods0"));
 
