@@ -55,7 +55,9 @@ it.each([
 );
 
 it("the join command is safe to paste into a shell", () => {
-  expect(joinCommand("https://[::1]:8443/", "acme")).toBe("sudo cvlancli join 'https://[::1]:8443' --tenant acme --forward-trusted-only");
+  expect(joinCommand("https://[::1]:8443/", "acme")).toBe(
+    "sudo cvlancli join 'https://[::1]:8443' --tenant acme --forward-trusted-only",
+  );
 });
 
 it("a key is about to expire in its last three days", () => {
