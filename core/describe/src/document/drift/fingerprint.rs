@@ -24,6 +24,8 @@ pub(super) enum Item<'d> {
     Entry(&'d EntryId),
     /// It names this user somewhere.
     User(&'d str),
+    /// An earlier version has named the user with this id, and it does not.
+    Dropped(&'d str),
     /// The witness for a field of an entry. The field is empty for an entry without settings.
     Setting(&'d EntryId, &'d str),
     /// The witness for the whole policy.
@@ -44,6 +46,7 @@ impl Item<'_> {
             Self::Setting((kind, key), field) => {
                 (WITNESS, format!("{}/{key}#{field}", kind.as_str()))
             }
+            Self::Dropped(id) => (FLAG, id.to_owned()),
             Self::Policy => (WITNESS, "policy".to_owned()),
             Self::Nothing => (WITNESS, String::new()),
             Self::FreesOwners => (FLAG, "owners".to_owned()),
@@ -64,7 +67,17 @@ impl<'d> FromIterator<Item<'d>> for Fingerprint {
     }
 }
 
+impl<'d> Extend<Item<'d>> for Fingerprint {
+    fn extend<I: IntoIterator<Item = Item<'d>>>(&mut self, items: I) {
+        self.0.extend(items.into_iter().map(Item::hash));
+    }
+}
+
 impl Fingerprint {
+    pub fn union<'f>(all: impl Iterator<Item = &'f Self>) -> Self {
+        Self(all.flat_map(|it| &it.0).copied().collect())
+    }
+
     fn parse(text: &str) -> Self {
         let hashes = text.as_bytes().chunks(8).filter_map(|it| str::from_utf8(it).ok());
         Self(hashes.filter_map(|it| u32::from_str_radix(it, 16).ok()).collect())
@@ -98,7 +111,7 @@ impl fmt::Display for Fingerprint {
 pub(super) struct StoredApply {
     pub label: String,
     pub fingerprint: Fingerprint,
-    /// The event of the last deletion of a user whose name it has rightly used again, or 0.
+    /// The event of the last deletion of a user that it has agreed with, or 0.
     pub deletion: u64,
     pub time_ms: u64,
     seq: Seq,

@@ -5,7 +5,7 @@
 //! the corrected document, so that one report has all edits, and its lines need copying only once.
 
 use super::exists;
-use super::repository::{History, user_of};
+use super::repository::{Deletion, History, user_of};
 use crate::document::entries::{Entries, EntryId, entries_of, with_entries};
 use crate::document::export::{export, owner_name};
 use crate::document::nodes::names_owner;
@@ -231,9 +231,11 @@ impl Corrector<'_> {
         // Otherwise the plan is refused, with the same error for every name.
         let is_visible = self.planner.shows_users || kind == ResourceKind::Node;
         let cause = self.last_edit(&Slot::deleted_user(user), &Part::Existence);
-        cause.filter(|_| is_visible).filter(|(event, _)| {
+        cause.filter(|_| is_visible).filter(|(event, entry)| {
             let history = self.history.get_or_init(|| History::new(self.planner, self.submitted));
-            !history.frees(user, *event, kind)
+            let deletion =
+                Deletion { user: user.to_owned(), id: entry.values.concat(), event: *event };
+            !history.frees(&deletion, kind)
         })
     }
 

@@ -3,8 +3,8 @@
 //! An apply stores a *fingerprint* of its document. It is of the same repository as a later document if that has one of its
 //! *witnesses*. Those are a few settings, and each setting is managed in only one repository.
 //!
-//! An apply frees a name if no later one has named that user, and if it had all of the files. Its `inputLabel` may show that.
-//! Otherwise it must have left out nothing else.
+//! An apply frees a name if it has dropped that user or follows the deletion, and no later one has named the user. It must have
+//! had all of the files. Its `inputLabel` may show that. Otherwise it must have left out nothing else.
 
 use super::agreement::Scope;
 use super::fingerprint::{Fingerprint, Item, StoredApply};
@@ -54,6 +54,12 @@ impl Likeness {
     }
 }
 
+pub(super) struct Deletion {
+    pub user: String,
+    pub id: String,
+    pub event: u64,
+}
+
 /// A stored apply, compared with the planned document.
 struct Earlier {
     apply: StoredApply,
@@ -66,11 +72,11 @@ struct Earlier {
 }
 
 impl Earlier {
-    /// Returns true if it may be a version of the document, and named the user whom the event has deleted.
-    fn named(&self, user: &str, deletion: u64) -> bool {
+    /// Returns true if it may be a version of the document, and named the deleted user.
+    fn named(&self, deletion: &Deletion) -> bool {
         self.has_common_entry
-            && self.apply.deletion < deletion
-            && self.apply.fingerprint.has(Item::User(user))
+            && self.apply.deletion < deletion.event
+            && self.apply.fingerprint.has(Item::User(&deletion.user))
     }
 }
 
@@ -107,20 +113,25 @@ impl<'d> History<'d> {
         Self { applies: applies.collect(), document, resources: OnceCell::new() }
     }
 
-    /// Returns true if entries of this kind may use the name of the user whom the event has deleted.
-    pub fn frees(&self, user: &str, deletion: u64, kind: ResourceKind) -> bool {
-        let stale =
-            self.applies.iter().filter(|it| it.is_same_repository && it.named(user, deletion));
+    /// Returns true if entries of this kind may use the deleted user's name.
+    pub fn frees(&self, deletion: &Deletion, kind: ResourceKind) -> bool {
+        let stale = self.applies.iter().filter(|it| it.is_same_repository && it.named(deletion));
         let stale = Vec::from_iter(stale.map(|it| &it.apply.fingerprint));
         // Once the files' names are known to last, other names mean other files.
         let has_names = self.applies.iter().any(|it| it.likeness >= Likeness::FileNames);
         let needed = if has_names { Likeness::FileNames } else { Likeness::Count };
         let authority = if kind == ResourceKind::Node { Item::FreesOwners } else { Item::FreesAll };
 
-        let later = self.applies.iter().rev().take_while(|it| !it.named(user, deletion));
-        let mut later =
-            later.filter(|it| it.likeness >= needed && it.apply.fingerprint.has(authority));
-        later.any(|it| it.likeness == Likeness::All || self.had_all_files(it, user, &stale))
+        let later = self.applies.iter().rev().take_while(|it| !it.named(deletion));
+        // Files that have never named the user may be older than a commit or an export that does.
+        let knows_user = |it: &StoredApply| {
+            it.deletion >= deletion.event || it.fingerprint.has(Item::Dropped(&deletion.id))
+        };
+        let later = later.filter(|it| it.likeness >= needed && it.apply.fingerprint.has(authority));
+        let mut later = later.filter(|it| knows_user(&it.apply));
+        later.any(|it| {
+            it.likeness == Likeness::All || self.had_all_files(it, &deletion.user, &stale)
+        })
     }
 
     /// Returns true if the apply lacked only the user's own entries, and those that the files have gained since. `stale` has
@@ -151,10 +162,10 @@ impl<'d> History<'d> {
         }
         let deletions =
             Vec::from_iter(DriftEntry::all(&planner.original.ledger).filter_map(|it| {
-                let Identity::DeletedUser(name) = it.slot.identity else { return None };
-                Some((name, it.event))
+                let Identity::DeletedUser(user) = it.slot.identity else { return None };
+                Some(Deletion { user, id: it.entry.values.concat(), event: it.event })
             }));
-        let fingerprint = self.document.fingerprint();
+        let mut fingerprint = self.document.fingerprint();
         let is_wanted = match (planner.fails_on_drift(), fingerprint.has(Item::FreesOwners)) {
             (true, _) => true,
             (false, false) => has_event && fingerprint.users().next().is_some(),
@@ -164,6 +175,8 @@ impl<'d> History<'d> {
             return Vec::new();
         }
 
+        let dropped = self.dropped_users(&fingerprint, &deletions);
+        fingerprint.extend(dropped.iter().map(|it| Item::Dropped(it)));
         let deletion = self.agreed_deletion(&fingerprint, &deletions);
         let closest = self.applies.iter().map(|it| it.likeness).fold(Likeness::Count, Ord::max);
         let is_equal = |it: &Earlier| {
@@ -174,8 +187,7 @@ impl<'d> History<'d> {
         };
         let is_contrary = |it: &Earlier| {
             !it.apply.fingerprint.users().eq(fingerprint.users())
-                && (it.is_same_repository
-                    || deletions.iter().any(|(user, event)| it.named(user, *event)))
+                && (it.is_same_repository || deletions.iter().any(|deletion| it.named(deletion)))
         };
         if self.applies.iter().rfind(|it| is_equal(it) || is_contrary(it)).is_some_and(is_equal) {
             return Vec::new();
@@ -196,14 +208,35 @@ impl<'d> History<'d> {
         last.map_or(has_deletions, |it| !it.apply.fingerprint.users().eq(fingerprint.users()))
     }
 
-    /// The last deletion of a user whose name the document uses again. A plan without the check has not shown that it may.
-    fn agreed_deletion(&self, fingerprint: &Fingerprint, deletions: &[(String, u64)]) -> u64 {
+    /// The ids of the existing users whom the files have named, and name no longer.
+    fn dropped_users(&self, fingerprint: &Fingerprint, deletions: &[Deletion]) -> Vec<String> {
+        let planner = self.document.planner;
+        let versions = || self.applies.iter().filter(|it| it.has_common_entry);
+        let earlier = Fingerprint::union(versions().map(|it| &it.apply.fingerprint));
+        let meant_present_user = |version: &Earlier, name: &str| {
+            let mut namesakes = deletions.iter().filter(|it| it.user == name);
+            version.apply.fingerprint.has(Item::User(name))
+                && !namesakes.any(|it| version.named(it))
+        };
+        let users =
+            planner.scratch.state.users.values().filter(|it| it.tenant == planner.tenant_id);
+        let dropped =
+            users.filter(|it| !fingerprint.has(Item::User(&it.name))).filter_map(|user| {
+                let id = user.id.to_string();
+                let was_named = earlier.has(Item::User(&user.name))
+                    && versions().any(|it| meant_present_user(it, &user.name));
+                (was_named || earlier.has(Item::Dropped(&id))).then_some(id)
+            });
+        dropped.collect()
+    }
+
+    /// The event of the last deletion. A plan without the check has not shown that it may use the names of deleted users.
+    fn agreed_deletion(&self, fingerprint: &Fingerprint, deletions: &[Deletion]) -> u64 {
         let planner = self.document.planner;
         let kind = if planner.shows_users { ResourceKind::User } else { ResourceKind::Node };
-        let named = deletions.iter().filter(|(user, _)| fingerprint.has(Item::User(user)));
-        let is_agreed = planner.fails_on_drift()
-            || named.clone().all(|(user, event)| self.frees(user, *event, kind));
-        named.map(|it| it.1).max().filter(|_| is_agreed).unwrap_or(0)
+        let mut named = deletions.iter().filter(|it| fingerprint.has(Item::User(&it.user)));
+        let is_agreed = planner.fails_on_drift() || named.all(|it| self.frees(it, kind));
+        deletions.iter().map(|it| it.event).max().filter(|_| is_agreed).unwrap_or(0)
     }
 }
 

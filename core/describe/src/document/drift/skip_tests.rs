@@ -587,6 +587,25 @@ fn files_free_a_name_although_other_files_were_equal_first() {
 }
 
 #[test]
+fn a_commit_that_waited_while_its_user_was_deleted_fails() {
+    for (label, [named, without]) in ["1d", ""].into_iter().flat_map(|a| places().map(|b| (a, b))) {
+        let mut w = office();
+        w.ok(user_create(Some(1), 2, "bob", "basic"));
+        // The files have dropped an earlier user with this name, but have never named the second one.
+        for settings in [&named, &without] {
+            w.run(&labelled(label, settings)).unwrap();
+        }
+        w.ok(delete_user(&w, "ann"));
+        w.ok(user_create(Some(1), 3, "ann", "basic"));
+        w.run(&labelled(label, &without)).unwrap();
+
+        let deletion = delete_user(&w, "ann");
+        let event = by_hand(&mut w, deletion);
+        assert_eq!(drift(&mut w, &labelled(label, &named)), [event], "{named}");
+    }
+}
+
+#[test]
 fn unchanged_files_with_temporary_names_write_no_event() {
     let mut w = office();
     let files = json!({"users": {"ann": {"role": "member"}}});
