@@ -80,6 +80,10 @@ pub(crate) struct Routes {
 pub(crate) struct SavedConsent {
     /// Present if the machine forwards only these prefixes.
     pub offers: Option<Vec<IpNet>>,
+    /// A copy of the setting, which outlasts a lost `preferences.json`.
+    pub forward_trusted_only: bool,
+    /// Likewise.
+    pub strict_routes: bool,
     /// The routes that the lock does not list, each with its local prefix.
     pub unlisted: BTreeMap<IpNet, IpNet>,
     /// The same for the routes that the machine does not offer.

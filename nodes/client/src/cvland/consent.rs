@@ -140,10 +140,16 @@ impl<T: Tunnel> Daemon<T> {
     }
 
     fn limit_forwarding(&self, mut routes: Routes) -> Routes {
-        let offers = self.preferences.values.offered_routes_only.then(|| self.offers.clone());
+        let values = &self.preferences.values;
+        let offers = values.offered_routes_only.then(|| self.offers.clone());
         let offered = offers.as_ref().map(|it| local_table(it.iter().copied()));
         let is_listed = |prefix| self.lock().is_none_or(|it| it.allows_route(prefix));
-        let mut consent = SavedConsent { offers, ..routes.consent };
+        let mut consent = SavedConsent {
+            offers,
+            forward_trusted_only: values.forward_trusted_only,
+            strict_routes: values.strict_routes,
+            ..routes.consent
+        };
 
         let mut allows = |published: IpNet, local: IpNet| {
             let refused = if !is_listed(published) || !is_listed(local) {

@@ -52,8 +52,12 @@ impl<T: Tunnel> Daemon<T> {
         if self.config.is_none() && self.preferences.exemption_author.is_none() {
             self.preferences.prepare_enrolment();
         }
-        // The loss of the settings must not open the owner's network.
-        self.preferences.values.offered_routes_only |= self.routes.consent.offers.is_some();
+        // The loss of the settings must not lift a protection.
+        let consent = &self.routes.consent;
+        let values = &mut self.preferences.values;
+        values.offered_routes_only |= consent.offers.is_some();
+        values.forward_trusted_only |= consent.forward_trusted_only;
+        values.strict_routes |= consent.strict_routes;
         self.preferences.follow(variables);
     }
 
@@ -173,7 +177,9 @@ impl<T: Tunnel> Daemon<T> {
             tracing::info!(is_on, "root has set the exemption from Tailscale's firewall");
             self.preferences.set_exemption(is_on, Author::Root);
         }
-        if change.offered_routes_only.is_some() {
+        let protections =
+            [change.offered_routes_only, change.forward_trusted_only, change.strict_routes];
+        if protections.iter().any(Option::is_some) {
             self.apply_consent(now).await;
         }
         if !self.preferences.values.accept_dns {

@@ -107,6 +107,31 @@ fn every_nat_rule_makes_a_gateway_until_root_limits_it() {
 }
 
 #[test]
+fn lost_settings_keep_a_hotspot_out() {
+    let Some((a, _b, mut daemon_a, _daemon_b)) = connected().filter(|_| has_nft()) else { return };
+    let lan = start_hotspot(&a.netns);
+    let file = a.dir.path().join("state/preferences.json");
+    for is_limited in [true, false] {
+        let change =
+            format!(r#"{{"forward_trusted_only": {is_limited}, "strict_routes": {is_limited}}}"#);
+        change_settings(&daemon_a, &change);
+        wait_for_access(&lan, !is_limited);
+        for remainder in [None, Some("{")] {
+            daemon_a.terminate();
+            remainder
+                .map_or_else(|| std::fs::remove_file(&file), |it| std::fs::write(&file, it))
+                .unwrap();
+            daemon_a = a.start();
+            a.netns.wait_until_reachable(PEER[0]);
+            assert_eq!(lan.there.pings(PEER[0]), !is_limited, "{remainder:?}");
+            change_settings(&daemon_a, "{}");
+            let saved = std::fs::read_to_string(&file).unwrap();
+            assert!(saved.contains(&format!(r#""strict_routes": {is_limited}"#)), "{saved}");
+        }
+    }
+}
+
+#[test]
 fn a_saved_ruleset_does_not_lift_the_limit() {
     let Some((a, _b, daemon_a, _daemon_b)) = connected().filter(|_| has_nft()) else { return };
     let lan = start_hotspot(&a.netns);
