@@ -72,6 +72,7 @@ fn a_deleted_users_name_is_freed_by_the_whole_repository_and_not_by_one_file() {
     apply("./plan.json").ok();
     save(&shell, "acme/users.yaml", users);
     assert!(apply("./acme --input-label other").err.contains("deleted user ann"));
+    assert!(apply("./acme --strict-names").err.contains("deleted user ann"));
     apply("./acme/main.yaml ./acme/users.yaml").ok();
     assert_eq!(shell.run("user get ann -o json").json()["role"], "tenantadmin");
 }

@@ -103,6 +103,7 @@ pub fn plan(
     planner.renumbers = request.renumber();
     planner.overwritable = overwritable;
     planner.input_label = request.input_label().to_owned();
+    planner.has_strict_names = request.strict_names();
     planner.new_devices = new_devices;
     let original = planner.original.clone();
     let mention_edit = |it| renamed::mention_edit(&original, shows_users, it);

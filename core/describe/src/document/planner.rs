@@ -47,6 +47,7 @@ pub(super) struct Planner {
     pub overwritable: Option<BTreeSet<u64>>,
     /// `ApplyRequest.input_label`, or empty.
     pub input_label: String,
+    pub has_strict_names: bool,
     /// The edit that this plan turns into an edit for each new device.
     pub new_devices: Option<v1::LedgerReference>,
     pub outline: u64,
@@ -92,6 +93,7 @@ impl Planner {
             renumbers: false,
             overwritable: None,
             input_label: String::new(),
+            has_strict_names: false,
             new_devices: None,
             outline: 0,
             seen: BTreeMap::new(),

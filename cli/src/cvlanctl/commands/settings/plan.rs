@@ -28,7 +28,7 @@ Examples:
   cvlanctl export --out acme/
   cvlanctl plan acme/                       changes, and who gains access
   cvlanctl plan acme/ --replay 30d          the recorded traffic that it blocks
-  cvlanctl plan acme/ --prune --fail-on-drift --out plan.json
+  cvlanctl plan acme/ --prune --fail-on-drift --strict-names --out plan.json
   cvlanctl apply plan.json
 
 Exit status: 0 no difference, 3 the tenant differs, 1 error or drift, 2 usage error.";
@@ -36,7 +36,7 @@ Exit status: 0 no difference, 3 the tenant differs, 1 error or drift, 2 usage er
 const APPLY_EXAMPLES: &str = "\
 Examples:
   cvlanctl apply acme.yaml                  shows the plan, then asks
-  cvlanctl apply acme/ --prune --fail-on-drift --yes --reason 'ticket 4711'
+  cvlanctl apply acme/ --prune --fail-on-drift --strict-names --yes --reason 'ticket 4711'
   cvlanctl apply acme/ --prune --fail-on-drift --overwrite 41
   cvlanctl apply plan.json --yes            saved by `cvlanctl plan --out`
 
@@ -59,6 +59,9 @@ struct Input {
     /// Discard the edits of these events, which --fail-on-drift has listed. Put this option after the files
     #[arg(long, value_name = "EVENT", num_args = 1.., value_delimiter = ',', requires = "fail_on_drift")]
     overwrite: Vec<u64>,
+    /// Let the files use a deleted user's name again only after --overwrite, and not after an apply without that name
+    #[arg(long, requires = "fail_on_drift")]
+    strict_names: bool,
     /// Identify this set of files, if its file names change or it comes from standard input. --fail-on-drift lets files
     /// use a deleted user's name again once the same files were applied without it
     #[arg(long, value_name = "NAME")]
@@ -117,6 +120,7 @@ impl Input {
         let alters_plan = self.prune
             || self.fail_on_drift && saved.as_ref().is_some_and(|it| !it.request.fail_on_drift())
             || !self.overwrite.is_empty()
+            || self.strict_names && saved.as_ref().is_some_and(|it| !it.request.strict_names())
             || self.input_label.is_some()
             || self.accept_machines
             || self.renumber
@@ -144,6 +148,7 @@ impl Input {
                         refuse_unchecked: self.safeguards.refuse_unchecked(),
                         fail_on_drift: self.fail_on_drift.then_some(true),
                         overwrite: (!overwrite.is_empty()).then(|| overwrite.into()),
+                        strict_names: self.strict_names.then_some(true),
                         input_label: label,
                         accept_machines: self.accept_machines.then_some(true),
                         renumber: self.renumber.then_some(true),

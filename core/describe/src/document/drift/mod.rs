@@ -2,7 +2,9 @@
 //! the tenant. `cvlan_core::settings::drift` records those changes.
 
 mod agreement;
+mod contents;
 mod fingerprint;
+mod label;
 mod lines;
 mod outdated;
 #[cfg(test)]
@@ -25,7 +27,7 @@ use cvlan_core::id::{CvlanId, GroupId, NodeId, UserId};
 use cvlan_core::machine::Context;
 use cvlan_core::name::plural;
 use cvlan_core::rejection::{Rejection, level_needed};
-use cvlan_core::rules::{LEVEL_12, timestamp};
+use cvlan_core::rules::{LEVEL_12, LEVEL_13, timestamp};
 use cvlan_core::settings::drift::{DriftEntry, Identity, Overwrite, Part, Slot, overwrites};
 use cvlan_core::settings::{Action, Lookup, Plan, SettingNames};
 use cvlan_core::state::State;
@@ -57,9 +59,9 @@ pub(super) fn parse_options(
         )));
     }
     if !request.fail_on_drift() {
-        let is_stray = request.overwrite.is_some();
+        let is_stray = request.overwrite.is_some() || request.strict_names();
         return if is_stray {
-            Err(invalid("`overwrite` requires `failOnDrift`"))
+            Err(invalid("`overwrite` and `strictNames` require `failOnDrift`"))
         } else {
             Ok(None)
         };
@@ -67,7 +69,7 @@ pub(super) fn parse_options(
     if request.keep_restrictions() {
         return Err(invalid("`failOnDrift` and `keepRestrictions` exclude each other; remove one"));
     }
-    level_needed(context.level, LEVEL_12)?;
+    level_needed(context.level, if request.strict_names() { LEVEL_13 } else { LEVEL_12 })?;
     let parse = |text: String| {
         text.parse()
             .map_err(|_| invalid(format!("`overwrite`: {text:?} is not the number of an event")))
@@ -133,9 +135,11 @@ pub(super) fn check(
     });
     if let Some((event, name)) = deletion {
         rejection.detail += &format!(
-            "; event {event} deleted user {name}, so overwriting it gives that user's entries to the next user with the name. \
-             To free the name instead, first apply the same files without it"
+            "; event {event} deleted user {name}, so overwriting it gives that user's entries to the next user with the name"
         );
+        if !planner.has_strict_names {
+            rejection.detail += ". To free the name instead, first apply the same files without it";
+        }
     }
     if let Some(edit) = forgotten.iter().find(|it| !is_named(it)) {
         rejection.detail += &format!(

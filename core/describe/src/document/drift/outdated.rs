@@ -4,8 +4,9 @@
 //! A plan without the check skips such an entry, or applies it to the next holder of the name. A checked plan fails. It first plans
 //! the corrected document, so that one report has all edits, and its lines need copying only once.
 
+use super::contents::user_of;
 use super::exists;
-use super::repository::{Deletion, History, user_of};
+use super::repository::{Deletion, History};
 use crate::document::entries::{Entries, EntryId, entries_of, with_entries};
 use crate::document::export::{export, owner_name};
 use crate::document::nodes::names_owner;

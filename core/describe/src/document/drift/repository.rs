@@ -1,58 +1,22 @@
-//! Decides whether a document's repository has been without a deleted user's name.
+//! Decides whether a document's repository may use a deleted user's name again.
 //!
 //! An apply stores a *fingerprint* of its document. It is of the same repository as a later document if that has one of its
-//! *witnesses*. Those are a few settings, and each setting is managed in only one repository.
+//! witnesses.
 //!
-//! An apply frees a name if it has dropped that user or follows the deletion, and no later one has named the user. It must have
-//! had all of the files. Its `inputLabel` may show that. Otherwise it must have left out nothing else.
+//! With `strictNames`, only an apply that has overwritten the deletion frees a name. Otherwise an apply frees it if it has
+//! dropped that user or follows the deletion, and no later one has named the user. It must have had all of the files. Its
+//! `inputLabel` may show that. Otherwise it must have left out nothing else.
 
-use super::agreement::Scope;
-use super::fingerprint::{Fingerprint, Item, StoredApply};
-use crate::document::dns::listed_names;
-use crate::document::entries::{Entries, EntryId, entries_of};
-use crate::document::export::export;
+use super::contents::{Document, Resource};
+use super::fingerprint::{Authority, Fingerprint, Item, StoredApply};
+use super::label::Likeness;
 use crate::document::planner::Planner;
-use crate::document::references::all_terms;
 use cvlan_core::rules::LEVEL_13;
 use cvlan_core::settings::ResourceKind;
-use cvlan_core::settings::drift::{DriftEntry, Identity, Part, Slot};
+use cvlan_core::settings::drift::{DriftEntry, Identity};
 use cvlan_proto::v1::{self, LedgerReference};
-use serde_json::Value;
 use std::cell::OnceCell;
 use std::rc::Rc;
-
-/// Maximum number of witnesses of a document. The next commit has to keep one of them.
-const WITNESSES_MAX: usize = 16;
-/// These fields only identify a resource or a revocation, so several repositories may state them.
-const REFERENCES: [&str; 5] = ["was", "owner", "subject", "seen", "alsoSeen"];
-
-/// The user whom an entry describes, or who owns its node.
-pub(super) fn user_of<'e>((kind, key): &'e EntryId, entry: &'e Value) -> Option<&'e str> {
-    if *kind == ResourceKind::User { Some(key) } else { entry.get("owner").and_then(Value::as_str) }
-}
-
-/// What the labels of two applies of one repository have in common. Each variant stands for one more part of a label.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Likeness {
-    None,
-    /// The number of arguments, unless one label is missing.
-    Count,
-    /// The names of the file arguments. Those of directories may differ between two checkouts.
-    FileNames,
-    All,
-}
-
-impl Likeness {
-    fn of(a: &str, b: &str) -> Self {
-        match a.split('-').zip(b.split('-')).take_while(|(a, b)| a == b).count() {
-            _ if a.is_empty() || b.is_empty() => Self::Count,
-            _ if a == b => Self::All,
-            0 => Self::None,
-            1 => Self::Count,
-            _ => Self::FileNames,
-        }
-    }
-}
 
 pub(super) struct Deletion {
     pub user: String,
@@ -89,7 +53,7 @@ pub(super) struct History<'d> {
 
 impl<'d> History<'d> {
     pub fn new(planner: &'d Planner, settings: &'d v1::Settings) -> Self {
-        let document = Document { planner, settings, entries: entries_of(settings) };
+        let document = Document::new(planner, settings);
         let witnesses = Fingerprint::from_iter(document.witnesses().chain([Item::Nothing]));
         let strong =
             Fingerprint::from_iter(document.witnesses().filter(|it| document.weakness(it) == 0));
@@ -115,12 +79,16 @@ impl<'d> History<'d> {
 
     /// Returns true if entries of this kind may use the deleted user's name.
     pub fn frees(&self, deletion: &Deletion, kind: ResourceKind) -> bool {
+        let authority = if kind == ResourceKind::Node { Authority::Owners } else { Authority::All };
+        if self.document.planner.has_strict_names {
+            return self.has_overwritten(deletion, authority);
+        }
         let stale = self.applies.iter().filter(|it| it.is_same_repository && it.named(deletion));
         let stale = Vec::from_iter(stale.map(|it| &it.apply.fingerprint));
         // Once the files' names are known to last, other names mean other files.
         let has_names = self.applies.iter().any(|it| it.likeness >= Likeness::FileNames);
         let needed = if has_names { Likeness::FileNames } else { Likeness::Count };
-        let authority = if kind == ResourceKind::Node { Item::FreesOwners } else { Item::FreesAll };
+        let authority = Item::Frees(authority);
 
         let later = self.applies.iter().rev().take_while(|it| !it.named(deletion));
         // Files that have never named the user may be older than a commit or an export that does.
@@ -132,6 +100,11 @@ impl<'d> History<'d> {
         later.any(|it| {
             it.likeness == Likeness::All || self.had_all_files(it, &deletion.user, &stale)
         })
+    }
+
+    fn has_overwritten(&self, deletion: &Deletion, authority: Authority) -> bool {
+        let item = Item::Overwrote(deletion.event, authority);
+        self.applies.iter().any(|it| it.is_same_repository && it.apply.fingerprint.has(item))
     }
 
     /// Returns true if the apply lacked only the user's own entries, and those that the files have gained since. `stale` has
@@ -166,17 +139,19 @@ impl<'d> History<'d> {
                 Some(Deletion { user, id: it.entry.values.concat(), event: it.event })
             }));
         let mut fingerprint = self.document.fingerprint();
-        let is_wanted = match (planner.fails_on_drift(), fingerprint.has(Item::FreesOwners)) {
-            (true, _) => true,
-            (false, false) => has_event && fingerprint.users().next().is_some(),
-            (false, true) => has_event || self.drops_name(&fingerprint, !deletions.is_empty()),
-        };
+        let is_wanted =
+            match (planner.fails_on_drift(), fingerprint.has(Item::Frees(Authority::Owners))) {
+                (true, _) => true,
+                (false, false) => has_event && fingerprint.users().next().is_some(),
+                (false, true) => has_event || self.drops_name(&fingerprint, !deletions.is_empty()),
+            };
         if !is_wanted {
             return Vec::new();
         }
 
         let dropped = self.dropped_users(&fingerprint, &deletions);
         fingerprint.extend(dropped.iter().map(|it| Item::Dropped(it)));
+        fingerprint.extend(self.overwritten(&fingerprint, &deletions));
         let deletion = self.agreed_deletion(&fingerprint, &deletions);
         let closest = self.applies.iter().map(|it| it.likeness).fold(Likeness::Count, Ord::max);
         let is_equal = |it: &Earlier| {
@@ -195,8 +170,7 @@ impl<'d> History<'d> {
         let replaced = self.applies.iter().filter(|it| {
             let is_covered = |item| fingerprint.has(item) || !it.apply.fingerprint.has(item);
             it.likeness == Likeness::All
-                && is_covered(Item::FreesOwners)
-                && is_covered(Item::FreesAll)
+                && Authority::EACH.map(Item::Frees).into_iter().all(is_covered)
         });
         let addition = fingerprint.addition(&planner.input_label, deletion);
         replaced.map(|it| it.apply.removal()).chain([addition]).collect()
@@ -230,6 +204,20 @@ impl<'d> History<'d> {
         dropped.collect()
     }
 
+    /// The deletions that the repository has overwritten, now or earlier.
+    fn overwritten(&self, fingerprint: &Fingerprint, deletions: &[Deletion]) -> Vec<Item<'static>> {
+        let named = self.document.planner.overwritable.as_ref();
+        let mut items = Vec::new();
+        for deletion in deletions {
+            let is_named = named.is_some_and(|it| it.contains(&deletion.event));
+            let authorities = Authority::EACH.into_iter().filter(|it| {
+                is_named && fingerprint.has(Item::Frees(*it)) || self.has_overwritten(deletion, *it)
+            });
+            items.extend(authorities.map(|it| Item::Overwrote(deletion.event, it)));
+        }
+        items
+    }
+
     /// The event of the last deletion. A plan without the check has not shown that it may use the names of deleted users.
     fn agreed_deletion(&self, fingerprint: &Fingerprint, deletions: &[Deletion]) -> u64 {
         let planner = self.document.planner;
@@ -237,113 +225,5 @@ impl<'d> History<'d> {
         let mut named = deletions.iter().filter(|it| fingerprint.has(Item::User(&it.user)));
         let is_agreed = planner.fails_on_drift() || named.all(|it| self.frees(it, kind));
         deletions.iter().map(|it| it.event).max().filter(|_| is_agreed).unwrap_or(0)
-    }
-}
-
-/// An entry that an earlier apply of the same files may have had.
-struct Resource {
-    id: EntryId,
-    /// `None` if it does not exist yet. 0 except for users and nodes: other resources are new only until files have agreed
-    /// with their creation.
-    created_ms: Option<u64>,
-    /// No file creates or deletes it, so its entry stays in the files whether or not it exists.
-    is_awaitable: bool,
-    user: Option<String>,
-}
-
-struct Document<'d> {
-    planner: &'d Planner,
-    settings: &'d v1::Settings,
-    entries: Entries,
-}
-
-impl Document<'_> {
-    /// Returns true for the entry of a deleted user, or of that user's node.
-    fn is_of_deleted_user(&self, id: &EntryId, entry: &Value) -> bool {
-        let ledger = &self.planner.original.ledger;
-        user_of(id, entry)
-            .is_some_and(|it| !Slot::deleted_user(it).edits_of(ledger, &Part::Existence).is_empty())
-    }
-
-    fn resources(&self) -> Vec<Rc<Resource>> {
-        let planner = self.planner;
-        let state = &planner.scratch.state;
-        let mut existing = entries_of(&export(state, &planner.original, planner.shows_users));
-        // That entry has only the policy's own fields.
-        existing.retain(|id, _| id.0 != ResourceKind::Policy);
-        let new_keys = Scope::new(planner, &Default::default(), self.settings).new_keys();
-        // A document may spell a DNS name differently.
-        let names = listed_names(planner, self.settings);
-        let has_cvlan = |key: &str| {
-            let cvlan = key.split('/').next().unwrap_or_default();
-            existing.contains_key(&(ResourceKind::Cvlan, cvlan.to_owned()))
-        };
-        let exists = |id| existing.contains_key(id) || names.contains_key(id) && has_cvlan(&id.1);
-        let resources = self.entries.iter().map(|(id @ (kind, key), entry)| {
-            let created_ms = match kind {
-                ResourceKind::Node => planner.any_node_named(key).map(|it| it.created_ms),
-                ResourceKind::User => {
-                    state.user_find(planner.tenant_id, key).map(|it| it.created_ms)
-                }
-                _ => None,
-            };
-            let is_machine = *kind == ResourceKind::Node && entry.get("key").is_none();
-            Rc::new(Resource {
-                id: id.clone(),
-                created_ms: (exists(id) && !new_keys.contains(id)).then(|| created_ms.unwrap_or(0)),
-                is_awaitable: (is_machine || *kind == ResourceKind::User)
-                    && !self.is_of_deleted_user(id, entry),
-                user: user_of(id, entry).map(str::to_owned),
-            })
-        });
-        resources.collect()
-    }
-
-    /// All witnesses by which the document can be recognised.
-    fn witnesses(&self) -> impl Iterator<Item = Item<'_>> {
-        let entries = self.entries.iter().filter(|(id, _)| !id.0.is_policy());
-        let settings = entries.flat_map(|(id, entry)| {
-            let fields = entry.as_object().into_iter().flat_map(|it| it.keys());
-            let mut fields = fields.filter(|it| !REFERENCES.contains(&it.as_str())).peekable();
-            let bare = fields.peek().is_none().then_some("");
-            fields.map(String::as_str).chain(bare).map(move |it| Item::Setting(id, it))
-        });
-        self.settings.policy.iter().map(|_| Item::Policy).chain(settings)
-    }
-
-    fn weakness(&self, witness: &Item<'_>) -> u8 {
-        let is_outdated =
-            |id| self.entries.get(id).is_some_and(|it| self.is_of_deleted_user(id, it));
-        match witness {
-            // An outdated repository has that entry too.
-            Item::Setting(id, _) if is_outdated(*id) => 3,
-            // Two repositories may well list the same entry, or repeat a CVLAN's settings.
-            Item::Setting(_, "") => 2,
-            Item::Setting((ResourceKind::Cvlan, _), _) => 1,
-            _ => 0,
-        }
-    }
-
-    /// Takes the best evidence that the document has, from all over it.
-    fn best_witnesses(&self) -> Vec<Item<'_>> {
-        let Some(best) = self.witnesses().map(|it| self.weakness(&it)).min() else {
-            return vec![Item::Nothing];
-        };
-        let found = Vec::from_iter(self.witnesses().filter(|it| self.weakness(it) == best));
-        let step = found.len().div_ceil(WITNESSES_MAX);
-        found.into_iter().step_by(step).collect()
-    }
-
-    fn fingerprint(&self) -> Fingerprint {
-        let terms = Vec::from_iter(all_terms(&self.entries).map(|it| it.2));
-        let users = self.entries.iter().filter_map(|(id, it)| user_of(id, it));
-        let users = users.chain(terms.iter().filter_map(|it| it.strip_prefix("user:")));
-        let items = self.entries.keys().map(Item::Entry).chain(users.map(Item::User));
-        // Once a pipeline checks for drift, an apply without the check is an edit outside its files.
-        let is_files =
-            self.planner.fails_on_drift() || !self.planner.original.ledger.has_pipeline();
-        let all = self.planner.shows_users.then_some(Item::FreesAll);
-        let authority = all.into_iter().chain([Item::FreesOwners]).filter(|_| is_files);
-        items.chain(self.best_witnesses()).chain(authority).collect()
     }
 }

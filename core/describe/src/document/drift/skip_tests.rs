@@ -54,6 +54,10 @@ fn labelled(label: &str, settings: &Value) -> v1::ApplyRequest {
     v1::ApplyRequest { input_label: Some(label.to_owned()), ..repository(settings.clone()) }
 }
 
+fn strict(label: &str, settings: &Value) -> v1::ApplyRequest {
+    v1::ApplyRequest { strict_names: Some(true), ..labelled(label, settings) }
+}
+
 /// Makes `n` a new machine with the name `web`.
 fn enrol_again(w: &mut World, n: u128) {
     let mut web = machine(n);
@@ -603,6 +607,40 @@ fn a_commit_that_waited_while_its_user_was_deleted_fails() {
         let event = by_hand(&mut w, deletion);
         assert_eq!(drift(&mut w, &labelled(label, &named)), [event], "{named}");
     }
+}
+
+#[test]
+fn with_strict_names_only_overwriting_frees_a_name() {
+    for (label, [named, dropped]) in ["1d", ""].into_iter().flat_map(|a| places().map(|b| (a, b))) {
+        let mut w = office();
+        w.ok(user_create(Some(1), 2, "bob", "basic"));
+        for n in [3, 4] {
+            for settings in [&named, &dropped] {
+                w.run(&strict(label, settings)).unwrap();
+            }
+            let deletion = delete_user(&w, "ann");
+            let event = by_hand(&mut w, deletion);
+            assert_eq!(drift(&mut w, &strict(label, &named)), [event], "a waiting commit: {named}");
+            w.run(&labelled(label, &dropped)).unwrap();
+            w.ok(user_create(Some(1), n, "ann", "basic"));
+            assert_eq!(drift(&mut w, &strict(label, &named)), [event], "after a part: {named}");
+            let other = strict("other", &json!({"groups": {"theirs": {"users": []}}}));
+            w.run(&overwriting(&[event], &other)).unwrap();
+            assert_eq!(drift(&mut w, &strict(label, &named)), [event], "other files: {named}");
+
+            w.run(&overwriting(&[event], &strict(label, &named))).unwrap();
+            w.restart();
+            for settings in [&named, &dropped, &named] {
+                assert_eq!(drift(&mut w, &strict(label, settings)), NONE, "{settings}");
+            }
+        }
+    }
+}
+
+#[test]
+fn strict_names_need_the_level_that_records_deletions() {
+    let error = given_at(LEVEL_12).run(&strict("1d", &json!({}))).unwrap_err();
+    assert!(error.rejection.detail.contains("level 13"), "{}", error.rejection.detail);
 }
 
 #[test]

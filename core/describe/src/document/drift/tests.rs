@@ -430,6 +430,7 @@ fn only_a_caller_who_may_list_users_sees_authors() {
 fn contradicting_options_are_refused() {
     for options in [
         json!({"overwrite": ["1"]}),
+        json!({"strictNames": true}),
         json!({"failOnDrift": true, "overwrite": ["all"]}),
         json!({"failOnDrift": true, "keepRestrictions": true}),
         json!({"failOnDrift": true, "inputLabel": "a/b"}),

@@ -283,5 +283,9 @@ export interface ApplyRequest {
    * Names the document's files, in at most 63 letters, digits and hyphens. A document that drops a deleted user's name
    * frees it for the same label, and never for a label that differs before its first hyphen.
    */
-  inputLabel?: string | undefined;
+  inputLabel?:
+    | string
+    | undefined;
+  /** With fail_on_drift. Only `overwrite` frees a deleted user's name. It needs feature level 13. */
+  strictNames?: boolean | undefined;
 }
