@@ -61,6 +61,16 @@ Examples:
         options: "ipv4 ipv6 self-service approval apps flow-logs device-ranges dry-run tenant",
         ..Page::ALL
     },
+    Page {
+        path: "plan",
+        options: "prune fail-on-drift overwrite strict-names max-lost max-gained undo-revocations accept-machines renumber replay out tenant output",
+        ..Page::ALL
+    },
+    Page {
+        path: "apply",
+        options: "prune fail-on-drift overwrite strict-names max-lost max-gained undo-revocations accept-machines renumber yes tenant reason",
+        ..Page::ALL
+    },
     Page { path: "provider create", options: PROVIDER_OPTIONS, ..Page::ALL },
     Page { path: "provider update", options: PROVIDER_OPTIONS, ..Page::ALL },
 ];

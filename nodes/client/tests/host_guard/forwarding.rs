@@ -124,7 +124,8 @@ fn lost_settings_keep_a_hotspot_out() {
             daemon_a = a.start();
             a.netns.wait_until_reachable(PEER[0]);
             assert_eq!(lan.there.pings(PEER[0]), !is_limited, "{remainder:?}");
-            change_settings(&daemon_a, "{}");
+            // Any change saves all settings.
+            change_settings(&daemon_a, r#"{"exit_lan_access": false}"#);
             let saved = std::fs::read_to_string(&file).unwrap();
             assert!(saved.contains(&format!(r#""strict_routes": {is_limited}"#)), "{saved}");
         }

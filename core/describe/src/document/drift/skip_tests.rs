@@ -1,12 +1,14 @@
 //! Entries that a plan cannot match: new owners, deleted users and their namesakes, and machines that are gone.
 
+use super::parse_options;
 use super::tests::{NONE, Pipeline as _, by_hand, checked, drift, edit_rules, overwriting};
 use super::tests::{repository, routed, set_rule, with_lines};
 use crate::document::app_tests::revert_to;
 use crate::document::tests::{Documents as _, add_office, key, office, request};
 use cvlan_core::change::{ChangeCommand, Origin};
 use cvlan_core::group::GroupCommand;
-use cvlan_core::machine::StateMachine as _;
+use cvlan_core::id::{Epoch, Seq};
+use cvlan_core::machine::{Context, StateMachine as _};
 use cvlan_core::node::{IssueConfig, NodeCommand};
 use cvlan_core::route::RouteCommand;
 use cvlan_core::rules::LEVEL_12;
@@ -639,8 +641,17 @@ fn with_strict_names_only_overwriting_frees_a_name() {
 
 #[test]
 fn strict_names_need_the_level_that_records_deletions() {
-    let error = given_at(LEVEL_12).run(&strict("1d", &json!({}))).unwrap_err();
-    assert!(error.rejection.detail.contains("level 13"), "{}", error.rejection.detail);
+    let context = Context {
+        epoch: Epoch([1; 16]),
+        next_seq: Seq(1),
+        time_ms: 0,
+        clock_ms: 0,
+        level: LEVEL_12,
+        supported_level: Rules::LEVEL,
+    };
+    parse_options(&labelled("1d", &json!({})), &context).unwrap();
+    let error = parse_options(&strict("1d", &json!({})), &context).unwrap_err();
+    assert_eq!(error.code, "feature_level");
 }
 
 #[test]
