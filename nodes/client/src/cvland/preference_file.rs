@@ -91,8 +91,9 @@ impl PreferenceFile {
         let saved = text.map(|text| {
             serde_json::from_str(&text).unwrap_or_else(|error| {
                 tracing::error!(
-                    "cannot parse {}: {error}; using the default settings until you restore \
-                     yours with `cvlancli set`",
+                    "cannot parse {}: {error}; using the default settings, except for \
+                     --offered-routes-only, --forward-trusted-only and --strict-routes, until \
+                     you restore yours with `cvlancli set`",
                     path.display()
                 );
                 // It must not pass for an older version's file, which can open more.

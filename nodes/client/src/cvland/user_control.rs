@@ -52,7 +52,7 @@ impl<T: Tunnel> Daemon<T> {
         if self.config.is_none() && self.preferences.exemption_author.is_none() {
             self.preferences.prepare_enrolment();
         }
-        // The loss of the settings must not lift a protection.
+        // The loss of the settings must let no other host in, and divert no traffic from the tunnel.
         let consent = &self.routes.consent;
         let values = &mut self.preferences.values;
         values.offered_routes_only |= consent.offers.is_some();

@@ -59,7 +59,8 @@ struct Input {
     /// Discard the edits of these events, which --fail-on-drift has listed. Put this option after the files
     #[arg(long, value_name = "EVENT", num_args = 1.., value_delimiter = ',', requires = "fail_on_drift")]
     overwrite: Vec<u64>,
-    /// Let the files use a deleted user's name again only after --overwrite, and not after an apply without that name
+    /// Fail if the files give anything to a deleted user's name, unless --overwrite has that deletion. Without this option,
+    /// an apply that drops the name frees it
     #[arg(long, requires = "fail_on_drift")]
     strict_names: bool,
     /// Identify this set of files, if its file names change or it comes from standard input. --fail-on-drift lets files

@@ -3,7 +3,7 @@
 //! Its *witnesses* identify its repository. They are a few settings, and each setting is managed in only one repository.
 
 use super::agreement::Scope;
-use super::fingerprint::{Authority, Fingerprint, Item};
+use super::fingerprint::{Fingerprint, Item};
 use crate::document::dns::listed_names;
 use crate::document::entries::{Entries, EntryId, entries_of};
 use crate::document::export::export;
@@ -131,9 +131,8 @@ impl<'d> Document<'d> {
         // Once a pipeline checks for drift, an apply without the check is an edit outside its files.
         let is_files =
             self.planner.fails_on_drift() || !self.planner.original.ledger.has_pipeline();
-        let all = self.planner.shows_users.then_some(Authority::All);
-        let authority =
-            all.into_iter().chain([Authority::Owners]).filter(|_| is_files).map(Item::Frees);
+        let all = self.planner.shows_users.then_some(Item::FreesAll);
+        let authority = all.into_iter().chain([Item::FreesOwners]).filter(|_| is_files);
         items.chain(self.best_witnesses()).chain(authority).collect()
     }
 }

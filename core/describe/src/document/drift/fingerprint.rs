@@ -18,26 +18,6 @@ const FLAG: u32 = 3;
 /// Begins the field that has the label, which may be empty.
 const LABEL_PREFIX: char = '@';
 
-/// Where a caller may free a name.
-#[derive(Clone, Copy)]
-pub(super) enum Authority {
-    /// For the owners of nodes.
-    Owners,
-    /// Everywhere, because the caller may list users.
-    All,
-}
-
-impl Authority {
-    pub const EACH: [Self; 2] = [Self::Owners, Self::All];
-
-    fn as_str(self) -> &'static str {
-        match self {
-            Self::Owners => "owners",
-            Self::All => "all",
-        }
-    }
-}
-
 /// A fact about a document.
 #[derive(Clone, Copy)]
 pub(super) enum Item<'d> {
@@ -52,10 +32,10 @@ pub(super) enum Item<'d> {
     Policy,
     /// The witness of an empty document.
     Nothing,
-    /// Its caller may free a name.
-    Frees(Authority),
-    /// It or an earlier version has overwritten the deletion of a user, which has this event.
-    Overwrote(u64, Authority),
+    /// It may free a name for the owners of nodes.
+    FreesOwners,
+    /// It may free a name everywhere, because its caller may list users.
+    FreesAll,
 }
 
 impl Item<'_> {
@@ -69,8 +49,8 @@ impl Item<'_> {
             Self::Dropped(id) => (FLAG, id.to_owned()),
             Self::Policy => (WITNESS, "policy".to_owned()),
             Self::Nothing => (WITNESS, String::new()),
-            Self::Frees(authority) => (FLAG, authority.as_str().to_owned()),
-            Self::Overwrote(event, authority) => (FLAG, format!("{event}/{}", authority.as_str())),
+            Self::FreesOwners => (FLAG, "owners".to_owned()),
+            Self::FreesAll => (FLAG, "all".to_owned()),
         };
         let hash = Sha256::digest(text).first_chunk().map_or(0, |it| u32::from_be_bytes(*it));
         hash & !TYPE_MASK | item_type

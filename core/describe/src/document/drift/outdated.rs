@@ -233,6 +233,9 @@ impl Corrector<'_> {
         let is_visible = self.planner.shows_users || kind == ResourceKind::Node;
         let cause = self.last_edit(&Slot::deleted_user(user), &Part::Existence);
         cause.filter(|_| is_visible).filter(|(event, entry)| {
+            if self.planner.has_strict_names {
+                return true;
+            }
             let history = self.history.get_or_init(|| History::new(self.planner, self.submitted));
             let deletion =
                 Deletion { user: user.to_owned(), id: entry.values.concat(), event: *event };

@@ -3,12 +3,11 @@
 //! An apply stores a *fingerprint* of its document. It is of the same repository as a later document if that has one of its
 //! witnesses.
 //!
-//! With `strictNames`, only an apply that has overwritten the deletion frees a name. Otherwise an apply frees it if it has
-//! dropped that user or follows the deletion, and no later one has named the user. It must have had all of the files. Its
-//! `inputLabel` may show that. Otherwise it must have left out nothing else.
+//! An apply frees a name if it has dropped that user or follows the deletion, and no later one has named the user. It must have
+//! had all of the files. Its `inputLabel` may show that. Otherwise it must have left out nothing else.
 
 use super::contents::{Document, Resource};
-use super::fingerprint::{Authority, Fingerprint, Item, StoredApply};
+use super::fingerprint::{Fingerprint, Item, StoredApply};
 use super::label::Likeness;
 use crate::document::planner::Planner;
 use cvlan_core::rules::LEVEL_13;
@@ -79,16 +78,12 @@ impl<'d> History<'d> {
 
     /// Returns true if entries of this kind may use the deleted user's name.
     pub fn frees(&self, deletion: &Deletion, kind: ResourceKind) -> bool {
-        let authority = if kind == ResourceKind::Node { Authority::Owners } else { Authority::All };
-        if self.document.planner.has_strict_names {
-            return self.has_overwritten(deletion, authority);
-        }
         let stale = self.applies.iter().filter(|it| it.is_same_repository && it.named(deletion));
         let stale = Vec::from_iter(stale.map(|it| &it.apply.fingerprint));
         // Once the files' names are known to last, other names mean other files.
         let has_names = self.applies.iter().any(|it| it.likeness >= Likeness::FileNames);
         let needed = if has_names { Likeness::FileNames } else { Likeness::Count };
-        let authority = Item::Frees(authority);
+        let authority = if kind == ResourceKind::Node { Item::FreesOwners } else { Item::FreesAll };
 
         let later = self.applies.iter().rev().take_while(|it| !it.named(deletion));
         // Files that have never named the user may be older than a commit or an export that does.
@@ -100,11 +95,6 @@ impl<'d> History<'d> {
         later.any(|it| {
             it.likeness == Likeness::All || self.had_all_files(it, &deletion.user, &stale)
         })
-    }
-
-    fn has_overwritten(&self, deletion: &Deletion, authority: Authority) -> bool {
-        let item = Item::Overwrote(deletion.event, authority);
-        self.applies.iter().any(|it| it.is_same_repository && it.apply.fingerprint.has(item))
     }
 
     /// Returns true if the apply lacked only the user's own entries, and those that the files have gained since. `stale` has
@@ -139,19 +129,17 @@ impl<'d> History<'d> {
                 Some(Deletion { user, id: it.entry.values.concat(), event: it.event })
             }));
         let mut fingerprint = self.document.fingerprint();
-        let is_wanted =
-            match (planner.fails_on_drift(), fingerprint.has(Item::Frees(Authority::Owners))) {
-                (true, _) => true,
-                (false, false) => has_event && fingerprint.users().next().is_some(),
-                (false, true) => has_event || self.drops_name(&fingerprint, !deletions.is_empty()),
-            };
+        let is_wanted = match (planner.fails_on_drift(), fingerprint.has(Item::FreesOwners)) {
+            (true, _) => true,
+            (false, false) => has_event && fingerprint.users().next().is_some(),
+            (false, true) => has_event || self.drops_name(&fingerprint, !deletions.is_empty()),
+        };
         if !is_wanted {
             return Vec::new();
         }
 
         let dropped = self.dropped_users(&fingerprint, &deletions);
         fingerprint.extend(dropped.iter().map(|it| Item::Dropped(it)));
-        fingerprint.extend(self.overwritten(&fingerprint, &deletions));
         let deletion = self.agreed_deletion(&fingerprint, &deletions);
         let closest = self.applies.iter().map(|it| it.likeness).fold(Likeness::Count, Ord::max);
         let is_equal = |it: &Earlier| {
@@ -170,7 +158,8 @@ impl<'d> History<'d> {
         let replaced = self.applies.iter().filter(|it| {
             let is_covered = |item| fingerprint.has(item) || !it.apply.fingerprint.has(item);
             it.likeness == Likeness::All
-                && Authority::EACH.map(Item::Frees).into_iter().all(is_covered)
+                && is_covered(Item::FreesOwners)
+                && is_covered(Item::FreesAll)
         });
         let addition = fingerprint.addition(&planner.input_label, deletion);
         replaced.map(|it| it.apply.removal()).chain([addition]).collect()
@@ -202,20 +191,6 @@ impl<'d> History<'d> {
                 (was_named || earlier.has(Item::Dropped(&id))).then_some(id)
             });
         dropped.collect()
-    }
-
-    /// The deletions that the repository has overwritten, now or earlier.
-    fn overwritten(&self, fingerprint: &Fingerprint, deletions: &[Deletion]) -> Vec<Item<'static>> {
-        let named = self.document.planner.overwritable.as_ref();
-        let mut items = Vec::new();
-        for deletion in deletions {
-            let is_named = named.is_some_and(|it| it.contains(&deletion.event));
-            let authorities = Authority::EACH.into_iter().filter(|it| {
-                is_named && fingerprint.has(Item::Frees(*it)) || self.has_overwritten(deletion, *it)
-            });
-            items.extend(authorities.map(|it| Item::Overwrote(deletion.event, it)));
-        }
-        items
     }
 
     /// The event of the last deletion. A plan without the check has not shown that it may use the names of deleted users.

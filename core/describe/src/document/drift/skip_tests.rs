@@ -612,13 +612,13 @@ fn a_commit_that_waited_while_its_user_was_deleted_fails() {
 }
 
 #[test]
-fn with_strict_names_only_overwriting_frees_a_name() {
+fn with_strict_names_no_earlier_apply_frees_a_name() {
     for (label, [named, dropped]) in ["1d", ""].into_iter().flat_map(|a| places().map(|b| (a, b))) {
         let mut w = office();
         w.ok(user_create(Some(1), 2, "bob", "basic"));
         for n in [3, 4] {
             for settings in [&named, &dropped] {
-                w.run(&strict(label, settings)).unwrap();
+                w.run(&labelled(label, settings)).unwrap();
             }
             let deletion = delete_user(&w, "ann");
             let event = by_hand(&mut w, deletion);
@@ -626,17 +626,26 @@ fn with_strict_names_only_overwriting_frees_a_name() {
             w.run(&labelled(label, &dropped)).unwrap();
             w.ok(user_create(Some(1), n, "ann", "basic"));
             assert_eq!(drift(&mut w, &strict(label, &named)), [event], "after a part: {named}");
-            let other = strict("other", &json!({"groups": {"theirs": {"users": []}}}));
-            w.run(&overwriting(&[event], &other)).unwrap();
-            assert_eq!(drift(&mut w, &strict(label, &named)), [event], "other files: {named}");
 
-            w.run(&overwriting(&[event], &strict(label, &named))).unwrap();
-            w.restart();
-            for settings in [&named, &dropped, &named] {
-                assert_eq!(drift(&mut w, &strict(label, settings)), NONE, "{settings}");
-            }
+            let confirmed = overwriting(&[event], &strict(label, &named));
+            w.run(&overwriting(&[event], &strict(label, &dropped))).unwrap();
+            assert_eq!(drift(&mut w, &strict(label, &named)), [event], "another run: {named}");
+            w.run(&confirmed).unwrap();
+            assert_eq!(drift(&mut w, &confirmed), NONE, "the option may stay: {named}");
         }
     }
+}
+
+#[test]
+fn with_strict_names_the_files_may_state_what_a_namesake_has() {
+    let with_role = |role| strict("1d", &json!({"users": {"ann": {"role": role}}}));
+    let mut w = office();
+    let deletion = delete_user(&w, "ann");
+    let event = by_hand(&mut w, deletion);
+    w.ok(user_create(Some(1), 3, "ann", "basic"));
+    w.run(&overwriting(&[event], &with_role("member"))).unwrap();
+    assert_eq!(drift(&mut w, &with_role("member")), NONE);
+    assert_eq!(drift(&mut w, &with_role("tenantadmin")), [event]);
 }
 
 #[test]
