@@ -36,7 +36,7 @@ Exit status: 0 no difference, 3 the tenant differs, 1 error or drift, 2 usage er
 const APPLY_EXAMPLES: &str = "\
 Examples:
   cvlanctl apply acme.yaml                  shows the plan, then asks
-  cvlanctl apply acme/ --prune --fail-on-drift --strict-names --yes --reason 'ticket 4711'
+  cvlanctl apply acme/ --prune --fail-on-drift --yes --reason 'ticket 4711'
   cvlanctl apply acme/ --prune --fail-on-drift --overwrite 41
   cvlanctl apply plan.json --yes            saved by `cvlanctl plan --out`
 
