@@ -1,16 +1,19 @@
 #!/bin/sh
 # Installs CVLAN on this machine and joins a network. `cvlanctl token create --install` prints the install command that runs
-# it. The arguments are the controller's URL and this script's text. The token is on standard input.
+# it. The arguments are the controller's URL, this script's text, and optionally --forward-trusted-only. The token is on
+# standard input.
 set -eu
 url=$1
+option=${3-}
 fail() { echo "cvlan: $*" >&2; exit 1; }
+case $#$option in [123] | 3--forward-trusted-only) ;; *) fail "the install command has only one option, --forward-trusted-only" ;; esac
 # Seconds to wait for another package manager, such as unattended-upgrades at the first boot.
 lock_wait=900
 read -r token || fail "there is no token on standard input; copy the whole install command"
 if [ "$(id -u)" != 0 ]; then
-  { [ $# -ge 2 ] && command -v sudo >/dev/null; } || fail "run the install command as root"
+  { [ -n "${2-}" ] && command -v sudo >/dev/null; } || fail "run the install command as root"
   # sudo clears the environment and logs its arguments, so the token and the proxy go through the pipe.
-  printf '%s\n' "$token" "${https_proxy:-${HTTPS_PROXY-}}" "${no_proxy:-${NO_PROXY-}}" | sudo sh -c "$2" cvlan "$url"
+  printf '%s\n' "$token" "${https_proxy:-${HTTPS_PROXY-}}" "${no_proxy:-${NO_PROXY-}}" | sudo sh -c "$2" cvlan "$url" '' "$option"
   exit
 fi
 if read -r proxy && read -r exceptions && [ -n "$proxy" ]; then export https_proxy="$proxy" no_proxy="$exceptions"; fi
@@ -71,6 +74,9 @@ if [ -n "$proxy" ] && ! grep -sqi '^[a-z]*_proxy=' $settings; then
   chmod go= $settings
   echo "cvlan: saved this shell's proxy in $settings" >&2
 fi
+# The package starts the agent, so the limit must be there first.
+limit=CVLAN_FORWARD_TRUSTED_ONLY=true
+[ -z "$option" ] || grep -sqx $limit $settings || printf '\n%s\n' $limit >>$settings
 case $kind in
   deb) install_package dpkg --force-confold -i "$work/$name" ;;
   # RPM 6 requires an OpenPGP signature by default. The hash above has authenticated the package.
@@ -87,6 +93,8 @@ esac
 [ $kind = tar.gz ] || systemctl start cvlan-upgrade.path || true
 # The service becomes ready once the machine is registered. If registration fails, the status shows the reason.
 systemctl restart cvland cvlan-ctrl 2>/dev/null || { cvlancli status >&2; fail "this machine did not join"; }
+# An earlier `cvlancli set` would override the variable.
+[ -z "$option" ] || cvlancli set --forward-trusted-only || fail "this machine has joined without --forward-trusted-only"
 for _ in 1 2 3 4 5 6 7 8 9 10; do
   if cvlan-ctrl status --check >/dev/null 2>&1; then break; fi
   sleep 1

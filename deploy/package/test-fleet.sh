@@ -111,7 +111,7 @@ must good 'useradd -m ann && install -m 4755 /usr/bin/setpriv /usr/local/bin/bec
   printf "%s\n" "#!/bin/sh" "exec become --reuid 0 --regid 0 --clear-groups --reset-env \"\$@\"" >/usr/local/bin/sudo &&
   chmod 755 /usr/local/bin/sudo && systemd-run -q --unit busy sh -c "sleep 100000 | dpkg --set-selections"'
 until_on good 'grep "POSIX.* $(pgrep -x dpkg || echo none) " /proc/locks'
-echo "sudo $install_command" >"$work/shared/install-command"
+echo "sudo $(on ctl 'cvlanctl token create --install --forward-trusted-only 2>/dev/null')" >"$work/shared/install-command"
 on good 'runuser -u ann -- sh </shared/install-command' >"$work/good.out" 2>&1 &
 until grep -sq 'waiting for another package manager' "$work/good.out"; do
   kill -0 $! 2>/dev/null || failed good "the install command did not wait for dpkg"
@@ -121,6 +121,11 @@ on good 'systemctl stop busy'
 wait $! || failed good "the install command with sudo"
 until_on good 'ping -c 1 -W 1 anchor.office.internal'
 echo "from installation to the first ping: $((SECONDS - begun)) s"
+# The file has the setting twice: as its value, and as the variable that cvland had at its start.
+must good '[ "$(grep -c "forward_trusted_only.: true" /var/lib/cvland/preferences.json)" = 2 ]'
+must anchor 'cvlancli set | grep "^forward-trusted-only.*false"'
+! on anchor "$install_command --forward-trusted" >"$work/anchor.out" 2>&1 || failed anchor "the install command ignored a misspelt option"
+must ctl '! cvlanctl token create --install --forward-trusted-only -o name'
 # An interrupted upgrade has left a dependency unconfigured.
 must good 'sed -i "/^Package: libgcc-s1/,/^Status:/s/ok installed/ok unpacked/" /var/lib/dpkg/status'
 ! on good "$install_command" >"$work/good.out" 2>&1 || failed good "the install command ignored an unconfigured dependency"

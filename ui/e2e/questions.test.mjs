@@ -134,6 +134,19 @@ question("How do I add a machine?", 1, async () => {
     .waitFor();
 });
 
+question("How do I add a laptop, without its hotspot's clients?", 2, async () => {
+  await page.getByRole("button", { name: "Add machine" }).click();
+  await page.getByRole("dialog", { name: "New registration token" }).waitFor();
+  await page.keyboard.press("Enter");
+  const created = page.getByRole("dialog", { name: "Add a machine to office" });
+  const laptop = created.getByRole("checkbox", { name: "Laptop" });
+  await laptop.waitFor();
+  assert.doesNotMatch(await created.innerText(), /forward.trusted.only/i);
+  await laptop.check();
+  await created.getByText(/ cvlan "\$u" "\$s" --forward-trusted-only$/).waitFor();
+  await created.getByText(/CVLAN_FORWARD_TRUSTED_ONLY=true.* >>\/etc\/cvlan\/machine\.env/).waitFor();
+});
+
 question("How do I cut off a stolen laptop?", 3, async () => {
   await machine("laptop").click();
   await page.getByRole("region", { name: "Machine laptop" }).getByRole("button", { name: "Disable" }).click();

@@ -114,6 +114,9 @@ struct Args {
     /// reached outside the tunnel. Access rules do not apply there. A name may end in `*`
     #[arg(long, env = "CVLAN_TRUSTED_INTERFACES", value_name = "NAMES")]
     trusted_interfaces: Vec<List<InterfacePattern>>,
+    /// Keep the clients of this machine's hotspot out of the CVLAN
+    #[arg(long, env = "CVLAN_FORWARD_TRUSTED_ONLY", value_parser = FalseyValueParser::new())]
+    forward_trusted_only: bool,
     /// Where to send packets if a subnet routed through the CVLAN lies inside the range of the local network
     #[arg(long, env = "CVLAN_OVERLAP", value_name = "WINNER", value_enum, default_value_t)]
     overlap: OverlapMode,
@@ -222,6 +225,7 @@ async fn run(args: &Args) -> Result<ExitCode> {
             .iter()
             .flat_map(|list| list.0.clone())
             .collect(),
+        forward_trusted_only: args.forward_trusted_only,
     };
     cvland.load_preferences(&args.state_dir, variables);
     cvland.load_lock(cvlan_client::lock::FILE.as_ref());

@@ -17,6 +17,7 @@ pub struct Variables {
     pub overlap: OverlapMode,
     pub docker_short_names: Option<bool>,
     pub trusted_interfaces: Vec<InterfacePattern>,
+    pub forward_trusted_only: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -68,6 +69,9 @@ impl SavedPreferences {
         }
         if variables.trusted_interfaces != before.trusted_interfaces {
             self.values.trusted_interfaces = variables.trusted_interfaces;
+        }
+        if variables.forward_trusted_only != before.forward_trusted_only {
+            self.values.forward_trusted_only = variables.forward_trusted_only;
         }
     }
 }
@@ -143,6 +147,24 @@ mod tests {
             preferences.values.overlap = chosen.unwrap_or(preferences.values.overlap);
             assert_eq!(preferences.values.overlap, expected);
             file.save(&preferences).unwrap();
+        }
+    }
+
+    #[test]
+    fn the_variable_limits_forwarding_from_the_first_start() {
+        let mut preferences = SavedPreferences::default();
+        for (variable, chosen, expected) in [
+            (true, None, true),
+            (true, Some(false), false),
+            (true, None, false),
+            (false, Some(true), true),
+            (false, None, true),
+        ] {
+            preferences
+                .follow(Variables { forward_trusted_only: variable, ..Variables::default() });
+            let is_limited = &mut preferences.values.forward_trusted_only;
+            *is_limited = chosen.unwrap_or(*is_limited);
+            assert_eq!(*is_limited, expected, "{variable} {chosen:?}");
         }
     }
 }

@@ -180,7 +180,7 @@ pub const ERROR_CODES: &[(&str, &[u16], &str)] = &[
     ("names_refused", &[403], "A controller requested a certificate for names that it may not use."),
     ("network_invalid", &[400], "The prefix is not valid for this route or site."),
     ("no_leader", &[503], "The cluster has no leader. Nothing was done; retry there or at another controller."),
-    ("no_packages", &[409], "The controller has no agent packages, because it was not installed from a .deb or .rpm."),
+    ("no_packages", &[409], "The controller has no agent packages, because it was not installed from a .deb or .rpm, or they are too old for an option."),
     ("node_deleted", &[401], "The calling node was deleted."),
     ("node_disabled", &[403], "The calling node is disabled, or its owner tried to change or delete a disabled node."),
     ("node_elsewhere", &[409], "The node is not in the route's CVLAN."),

@@ -9,7 +9,7 @@ import { Checkbox, Choice, Field, Select } from "../../kit/field";
 import { isolate, plural, short, timeFull } from "../../lib/format";
 import { useCvlans } from "../cvlan/model";
 import { LIFETIMES, type Lifetime, tokenRequest } from "./form";
-import { enrolCommands } from "./model";
+import { enrolCommands, installCommand } from "./model";
 
 const USES_MAX = 100_000;
 
@@ -103,6 +103,7 @@ interface SecretProps {
 
 export function TokenSecret({ title, created, outcome, onClose }: SecretProps) {
   const { token, secret, warnings = [], installLine, appCommand } = created;
+  const [isLaptop, setLaptop] = useState(false);
   if (created.shownOnce) {
     const name = token?.note ? isolate(token.note) : short(token?.id ?? "");
     return <SecretLost title={title} todo={`Revoke token ${name}`} onClose={onClose} />;
@@ -123,13 +124,21 @@ export function TokenSecret({ title, created, outcome, onClose }: SecretProps) {
           Run this on the machine as root. The token is valid for {plural(token?.maxUses ?? 1, "machine")}
           {token?.expiresAt && ` until ${timeFull(token.expiresAt)}`}. It is shown only once.
         </p>
-        {installLine && <Commands label="Copy the install command" tall lines={[installLine]} />}
+        <Checkbox
+          label="Laptop"
+          hint="Keeps the clients of the machine's hotspot out of the network. This changes the commands, not the token."
+          checked={isLaptop}
+          onChange={setLaptop}
+        />
+        {installLine && (
+          <Commands label="Copy the install command" tall lines={[installCommand(installLine, isLaptop)]} />
+        )}
         <p>
           {installLine
             ? "The install command installs the agent and registers the machine. If the cvlan package is already installed, run these commands instead:"
             : "This controller serves no packages. Install the cvlan package on the machine first, then run:"}
         </p>
-        <Commands label="Copy the commands" tall lines={enrolCommands(secret)} />
+        <Commands label="Copy the commands" tall lines={enrolCommands(secret, isLaptop)} />
         {appCommand && (
           <>
             <p>Or join with the Tailscale app, on a system that trusts this server's certificate:</p>

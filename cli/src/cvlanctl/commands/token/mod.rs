@@ -93,6 +93,9 @@ pub struct Create {
     /// Print a command that installs CVLAN on a machine and enrols it
     #[arg(long)]
     install: bool,
+    /// With --install, for laptops: keep the clients of the machine's hotspot out of the CVLAN
+    #[arg(long, requires = "install")]
+    forward_trusted_only: bool,
     /// Description of the token's purpose
     #[arg(long, value_name = "TEXT")]
     note: Option<String>,
@@ -218,6 +221,14 @@ impl Create {
             true => Some(install::script(client).await?),
             false => None,
         };
+        let option = self.forward_trusted_only.then_some(install::FORWARD_TRUSTED_ONLY);
+        if let Some((script, option)) = script.as_ref().zip(option) {
+            if !matches!(global.output, Format::Table | Format::Wide) {
+                let detail = format!("{option} is part of the install command, not of the token");
+                return Err(Failure::usage(detail).hint("omit -o, which prints only the token"));
+            }
+            install::require_option(script, option)?;
+        }
         let request = TokenCreateRequest {
             cvlan: cvlan.clone(),
             max_uses: self.max_uses,
@@ -257,7 +268,9 @@ impl Create {
                     token.expires_at.cell(),
                 ));
                 if let Some(script) = script {
-                    lines([install::command(&script, &secret)?])?;
+                    let command = install::command(&script, &secret)?;
+                    let option = option.map(|it| format!(" {it}")).unwrap_or_default();
+                    lines([command + &option])?;
                     print_app_command(&created);
                     return Ok(());
                 }
