@@ -83,18 +83,18 @@ case $kind in
   rpm) install_package rpm -U --nosignature --replacepkgs "$work/$name" ;;
   tar.gz)
     tar -C /usr/local --strip-components=1 -xzf "$work/$name"
-    [ -d /run/systemd/system ] || fail "the programs are in /usr/local/bin; systemd is not running: start cvland, then cvlan-ctrl --token-file /etc/cvlan/token"
+    [ -d /run/systemd/system ] || fail "the programs are in /usr/local/bin; systemd is not running: start cvland${option:+ $option}, then cvlan-ctrl --token-file /etc/cvlan/token"
     systemctl daemon-reload && systemctl enable -q cvland cvlan-ctrl ;;
 esac
 # `cvlancli update` needs this package for a rollback.
 [ $kind = tar.gz ] || install -D -m 600 "$work/$name" /var/lib/cvlan-update/installed
-[ -d /run/systemd/system ] || fail "the package is installed; systemd is not running: start cvland, then cvlan-ctrl --token-file /etc/cvlan/token"
+[ -d /run/systemd/system ] || fail "the package is installed; systemd is not running: start cvland${option:+ $option}, then cvlan-ctrl --token-file /etc/cvlan/token"
 # The package has started nothing if policy-rc.d forbids that.
 [ $kind = tar.gz ] || systemctl start cvlan-upgrade.path || true
 # The service becomes ready once the machine is registered. If registration fails, the status shows the reason.
 systemctl restart cvland cvlan-ctrl 2>/dev/null || { cvlancli status >&2; fail "this machine did not join"; }
 # An earlier `cvlancli set` would override the variable.
-[ -z "$option" ] || cvlancli set --forward-trusted-only || fail "this machine has joined without --forward-trusted-only"
+[ -z "$option" ] || cvlancli set --forward-trusted-only || fail "cvland has not confirmed --forward-trusted-only"
 for _ in 1 2 3 4 5 6 7 8 9 10; do
   if cvlan-ctrl status --check >/dev/null 2>&1; then break; fi
   sleep 1

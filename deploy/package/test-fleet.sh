@@ -123,9 +123,13 @@ until_on good 'ping -c 1 -W 1 anchor.office.internal'
 echo "from installation to the first ping: $((SECONDS - begun)) s"
 # The file has the setting twice: as its value, and as the variable that cvland had at its start.
 must good '[ "$(grep -c "forward_trusted_only.: true" /var/lib/cvland/preferences.json)" = 2 ]'
+must good '[ /etc/cvlan/machine.env -ot /var/lib/cvland/wg.key ] && cvlancli set --forward-trusted-only=false'
+must good 'sh </shared/install-command && cvlancli set | grep "^forward-trusted-only.*true"'
 must anchor 'cvlancli set | grep "^forward-trusted-only.*false"'
 ! on anchor "$install_command --forward-trusted" >"$work/anchor.out" 2>&1 || failed anchor "the install command ignored a misspelt option"
+printed anchor 'only one option'
 must ctl '! cvlanctl token create --install --forward-trusted-only -o name'
+printed ctl 'not of the token'
 # An interrupted upgrade has left a dependency unconfigured.
 must good 'sed -i "/^Package: libgcc-s1/,/^Status:/s/ok installed/ok unpacked/" /var/lib/dpkg/status'
 ! on good "$install_command" >"$work/good.out" 2>&1 || failed good "the install command ignored an unconfigured dependency"

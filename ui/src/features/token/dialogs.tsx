@@ -139,7 +139,7 @@ export function TokenSecret({ title, created, outcome, onClose }: SecretProps) {
             : "This controller serves no packages. Install the cvlan package on the machine first, then run:"}
         </p>
         <Commands label="Copy the commands" tall lines={enrolCommands(secret, isLaptop)} />
-        {appCommand && (
+        {appCommand && !isLaptop && (
           <>
             <p>Or join with the Tailscale app, on a system that trusts this server's certificate:</p>
             <Commands label="Copy the Tailscale command" tall lines={[appCommand]} />

@@ -22,7 +22,9 @@ export const enrolCommands = (secret: string, isLaptop: boolean) => [
   "cvlancli status",
 ];
 
-export const installCommand = (line: string, isLaptop: boolean) => (isLaptop ? `${line} --forward-trusted-only` : line);
+/** An older controller may have written the line. Its script ignores the option, but its `cvland` refuses it. */
+export const installCommand = (line: string, isLaptop: boolean) =>
+  isLaptop ? `${line} --forward-trusted-only && cvland --forward-trusted-only --version` : line;
 
 /** Keeps the newest refusal per machine, because agents retry. */
 export function refusalsOf(all: readonly Refusal[], tokenIds?: readonly string[]): Refusal[] {

@@ -269,8 +269,11 @@ impl Create {
                 ));
                 if let Some(script) = script {
                     let command = install::command(&script, &secret)?;
-                    let option = option.map(|it| format!(" {it}")).unwrap_or_default();
-                    lines([command + &option])?;
+                    // The Tailscale app has no such option, so it is no alternative then.
+                    if let Some(option) = option {
+                        return lines([format!("{command} {option}")]);
+                    }
+                    lines([command])?;
                     print_app_command(&created);
                     return Ok(());
                 }
