@@ -141,7 +141,7 @@ question("How do I add a laptop, without its hotspot's clients?", 2, async () =>
   const created = page.getByRole("dialog", { name: "Add a machine to office" });
   const laptop = created.getByRole("checkbox", { name: "Laptop" });
   await laptop.waitFor();
-  assert.doesNotMatch(await created.innerText(), /forward.trusted.only/i);
+  assert.doesNotMatch(await created.textContent(), /forward.trusted.only/i);
   await laptop.check();
   await created.getByText(/ cvlan "\$u" "\$s" --forward-trusted-only && cvland /).waitFor();
   await created.getByText(/CVLAN_FORWARD_TRUSTED_ONLY=true.* >>\/etc\/cvlan\/machine\.env/).waitFor();
