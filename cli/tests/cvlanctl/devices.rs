@@ -15,7 +15,8 @@ fn commands_need_only_minimal_arguments() {
     shell.run("token create --expires 1h").fails(2, "no CVLAN exists yet");
     shell.run("cvlan create office --ipv4 10.20.0.0/24").ok();
     shell.run("token create --install").fails(1, "(no_packages)");
-    shell.run("token create --expires 1h --forward-trusted-only").fails(2, "--install");
+    let refused = shell.run("token create --expires 1h --forward-trusted-only");
+    assert!(refused.exit == 2 && refused.err.contains("--install"), "{}", refused.err);
     assert_eq!(shell.run("token list -o json").json(), json!({"items": []}));
     a_phone_gets_its_settings(&shell);
     names_are_found(&shell);
