@@ -19,6 +19,13 @@ const SHARING: &str =
     add rule inet shared out ip6 saddr fd07::/64 ip6 daddr != fd07::/64 masquerade";
 /// Without an event, the guard compares its rules this often.
 const PERIODIC_CHECK: Duration = Duration::from_secs(30);
+/// A minimal system lacks these files, and `nft` then knows only its built-in names.
+const NFT_WITHOUT_NETBASE: &str = r#"#!/bin/sh
+exec unshare -m sh -c 'for file in /etc/protocols /etc/services; do
+    [ ! -e $file ] || mount --bind /dev/null $file || exit
+done
+PATH=${PATH#*:}; exec nft "$@"' sh "$@"
+"#;
 const ADVICE: &str = "--trusted-interfaces 'lan'";
 
 fn set_nat_rules(machine: &Netns, rules: &str) {
@@ -190,6 +197,25 @@ fn the_guard_precedes_the_tunnel_after_up_and_after_a_restart() {
     a.netns.wait_until_reachable(PEER[0]);
     let leaks = output(&a.netns, "nft list table ip leaks");
     assert!(leaks.contains("packets 0 "), "{leaks}");
+}
+
+#[test]
+fn a_limited_router_passes_the_replies_without_netbase() {
+    let Some((a, b, daemon_a, daemon_b)) = connected().filter(|_| has_nft()) else { return };
+    let nft = a.dir.path().join("nft");
+    let draft = nft.with_extension("new");
+    std::fs::write(&draft, NFT_WITHOUT_NETBASE).unwrap();
+    output(&a.netns, &format!("install {} {}", draft.display(), nft.display()));
+    let _lan = start_router(&a.netns);
+    limit(&a.netns, &daemon_a);
+    let subnets = ["192.168.7.0/24", "fd07::/64"];
+    let peer = b.peer(daemon_b.public_key(), &["192.0.2.2:51820"]);
+    daemon_a.apply_config(routed(&a, &peer, (&[], &subnets), false));
+    let router = a.peer(daemon_a.public_key(), &["192.0.2.1:51820"]);
+    daemon_b.apply_config(routed(&b, &router, (&subnets, &[]), false));
+    for host in ["192.168.7.9", "fd07::9"] {
+        b.netns.wait_until_reachable(host);
+    }
 }
 
 #[test]

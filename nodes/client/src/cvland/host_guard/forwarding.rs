@@ -11,7 +11,8 @@ const NSPAWN_INTERFACES: &str = "ve-*";
 impl GuardRules<'_> {
     pub(super) fn forwarding_chains(&self) -> String {
         // A router on the way to an inbound subnet reports a low MTU from its own address.
-        let errors = "ct state related meta l4proto { icmp, ipv6-icmp } accept";
+        // `icmpv6` is built into nft, whereas `ipv6-icmp` needs /etc/protocols.
+        let errors = "ct state related meta l4proto { icmp, icmpv6 } accept";
         // The hook follows the host's firewall, so the sets omit the packets that the firewall drops.
         let mut forward = self.untrusted_rules("filter hook forward priority 100");
         forward.extend(self.is_tracking.then(|| errors.to_owned()));
