@@ -143,7 +143,7 @@ question("How do I add a laptop, without its hotspot's clients?", 2, async () =>
   await laptop.waitFor();
   assert.doesNotMatch(await created.textContent(), /forward.trusted.only/i);
   await laptop.check();
-  await created.getByText(/ cvlan "\$u" "\$s" --forward-trusted-only && cvland /).waitFor();
+  await created.getByText(/; esac; \[ -n "\$s" \] && .* cvlan "\$u" "\$s" --forward-trusted-only$/).waitFor();
   await created.getByText(/CVLAN_FORWARD_TRUSTED_ONLY=true.* >>\/etc\/cvlan\/machine\.env/).waitFor();
 });
 

@@ -8,8 +8,8 @@ import { Dialog, DialogDone, FormDialog, SecretLost } from "../../kit/dialog";
 import { Checkbox, Choice, Field, Select } from "../../kit/field";
 import { isolate, plural, short, timeFull } from "../../lib/format";
 import { useCvlans } from "../cvlan/model";
+import { enrolCommands, installCommand } from "./commands";
 import { LIFETIMES, type Lifetime, tokenRequest } from "./form";
-import { enrolCommands, installCommand } from "./model";
 
 const USES_MAX = 100_000;
 

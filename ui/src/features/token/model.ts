@@ -1,7 +1,6 @@
 /** Registration tokens: how events change the list. */
 import type { Refusal, Token } from "../../api/types";
 import * as api from "../../gen/api";
-import { shellWord } from "../../lib/format";
 import { type Fold, itemAdd, itemChange, itemRemove, stamp } from "../../live/fold";
 import { useList } from "../../live/queries";
 
@@ -10,21 +9,6 @@ export const TOKENS_MAX = 1_000;
 
 export const useTokens = (tenant: string) =>
   useList(["tokens", tenant], api.tokenList, { tenant, sort: "-created" }, { max: TOKENS_MAX });
-
-/** Enrols a machine that has the package. The token is in no process's arguments, and only root can read its file. */
-export const enrolCommands = (secret: string, isLaptop: boolean) => [
-  "install -D -m 600 /dev/null /etc/cvlan/token",
-  ...(isLaptop ? ["printf '\\nCVLAN_FORWARD_TRUSTED_ONLY=true\\n' >>/etc/cvlan/machine.env"] : []),
-  `echo ${shellWord(secret)} >/etc/cvlan/token`,
-  "systemctl enable cvland cvlan-ctrl && systemctl restart cvland cvlan-ctrl",
-  // It fails on an older agent, which ignores the variable.
-  ...(isLaptop ? ["cvlancli set --forward-trusted-only"] : []),
-  "cvlancli status",
-];
-
-/** An older controller may have written the line. Its script ignores the option, but its `cvland` refuses it. */
-export const installCommand = (line: string, isLaptop: boolean) =>
-  isLaptop ? `${line} --forward-trusted-only && cvland --forward-trusted-only --version` : line;
 
 /** Keeps the newest refusal per machine, because agents retry. */
 export function refusalsOf(all: readonly Refusal[], tokenIds?: readonly string[]): Refusal[] {
