@@ -20,23 +20,21 @@ if read -r proxy && read -r exceptions && [ -n "$proxy" ]; then export https_pro
 # A plain `su` keeps the user's PATH, in which dpkg misses its tools.
 export PATH="$PATH:/usr/local/sbin:/usr/sbin:/sbin"
 
-# Without the package, no agent would ever remove the token.
-abort() { rm -f /etc/cvlan/token; fail "$@"; }
 # Runs dpkg or rpm, and repeats that while another process holds the package database's lock.
 install_package() {
   waited=0
   until output=$(LC_ALL=C DEBIAN_FRONTEND=noninteractive "$@" 2>&1 >/dev/null); do
     case $output in
       *'locked by another process'* | *'transaction lock'*'temporarily unavailable'*) ;;
-      *'is not configured yet'*) abort "an earlier installation was interrupted; run dpkg --configure -a, then the install command again" ;;
+      *'is not configured yet'*) fail "an earlier installation was interrupted; run dpkg --configure -a, then the install command again" ;;
       # dpkg has unpacked the package anyway, and apt would refuse all other work until it is removed.
       *'dependency problems'*)
         echo "$output" >&2
         dpkg -r cvlan >/dev/null || true
-        abort "this system lacks libraries that the package needs; install the static archive instead: see docs/install.md" ;;
-      *) echo "$output" >&2; abort "$1 could not install the package" ;;
+        fail "this system lacks libraries that the package needs; install the static archive instead: see docs/install.md" ;;
+      *) echo "$output" >&2; fail "$1 could not install the package" ;;
     esac
-    [ $waited -lt $lock_wait ] || abort "another package manager has run for $lock_wait seconds; run the install command again when it has finished"
+    [ $waited -lt $lock_wait ] || fail "another package manager has run for $lock_wait seconds; run the install command again when it has finished"
     [ $waited -gt 0 ] || echo "cvlan: waiting for another package manager, for up to $lock_wait seconds" >&2
     sleep 2
     waited=$((waited + 2))
@@ -63,9 +61,14 @@ curl -fsSk "$url/install/$name" -o "$work/$name"
 echo "$sum  $work/$name" | sha256sum -c >/dev/null 2>&1 || fail "$name has the wrong checksum; try again"
 
 mkdir -p /etc/cvlan
-# An existing file would keep its permissions.
+# The package starts the agent, which enrols as soon as it finds a token. An existing file would also keep its permissions.
 rm -f /etc/cvlan/token
-(umask 077 && printf '%s\n' "$token" >/etc/cvlan/token)
+save_token() { (umask 077 && printf '%s\n' "$token" >/etc/cvlan/token); }
+require_systemd() { # RESULT
+  [ ! -d /run/systemd/system ] || return 0
+  save_token
+  fail "$1; systemd is not running: start cvland${option:+ $option}, then cvlan-ctrl --token-file /etc/cvlan/token"
+}
 # The services do not inherit this shell's environment, and need the proxy that curl has used.
 proxy=${https_proxy:-${HTTPS_PROXY-}} settings=/etc/cvlan/machine.env
 case $proxy in '' | *://*) ;; *) proxy=http://$proxy ;; esac
@@ -74,7 +77,7 @@ if [ -n "$proxy" ] && ! grep -sqi '^[a-z]*_proxy=' $settings; then
   chmod go= $settings
   echo "cvlan: saved this shell's proxy in $settings" >&2
 fi
-# The package starts the agent, so the limit must be there first.
+# An image in which systemd does not run yet enrols at its first boot.
 limit=CVLAN_FORWARD_TRUSTED_ONLY=true
 [ -z "$option" ] || grep -sqx $limit $settings || printf '\n%s\n' $limit >>$settings
 case $kind in
@@ -83,18 +86,23 @@ case $kind in
   rpm) install_package rpm -U --nosignature --replacepkgs "$work/$name" ;;
   tar.gz)
     tar -C /usr/local --strip-components=1 -xzf "$work/$name"
-    [ -d /run/systemd/system ] || fail "the programs are in /usr/local/bin; systemd is not running: start cvland${option:+ $option}, then cvlan-ctrl --token-file /etc/cvlan/token"
+    require_systemd "the programs are in /usr/local/bin"
     systemctl daemon-reload && systemctl enable -q cvland cvlan-ctrl ;;
 esac
 # `cvlancli update` needs this package for a rollback.
 [ $kind = tar.gz ] || install -D -m 600 "$work/$name" /var/lib/cvlan-update/installed
-[ -d /run/systemd/system ] || fail "the package is installed; systemd is not running: start cvland${option:+ $option}, then cvlan-ctrl --token-file /etc/cvlan/token"
+require_systemd "the package is installed"
 # The package has started nothing if policy-rc.d forbids that.
 [ $kind = tar.gz ] || systemctl start cvlan-upgrade.path || true
+# An earlier `cvlancli set` would override the variable.
+if [ -n "$option" ]; then
+  # Without a token, cvlan-ctrl may not start, and then records no socket.
+  systemctl restart cvland cvlan-ctrl 2>/dev/null || true
+  cvlancli set --ctrl-socket /run/cvlan/ctrl.sock "$option" || fail "cvland has not confirmed $option"
+fi
+save_token
 # The service becomes ready once the machine is registered. If registration fails, the status shows the reason.
 systemctl restart cvland cvlan-ctrl 2>/dev/null || { cvlancli status >&2; fail "this machine did not join"; }
-# An earlier `cvlancli set` would override the variable.
-[ -z "$option" ] || cvlancli set --forward-trusted-only || fail "cvland has not confirmed --forward-trusted-only"
 for _ in 1 2 3 4 5 6 7 8 9 10; do
   if cvlan-ctrl status --check >/dev/null 2>&1; then break; fi
   sleep 1

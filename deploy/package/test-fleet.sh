@@ -124,6 +124,10 @@ echo "from installation to the first ping: $((SECONDS - begun)) s"
 # The file has the setting twice: as its value, and as the variable that cvland had at its start.
 must good '[ "$(grep -c "forward_trusted_only.: true" /var/lib/cvland/preferences.json)" = 2 ]'
 must good '[ /etc/cvlan/machine.env -ot /var/lib/cvland/wg.key ] && cvlancli set --forward-trusted-only=false'
+# The agent gets no token before it has confirmed the option.
+must good 'printf "%s\n" "#!/bin/sh" "exit 1" >/usr/local/bin/cvlancli && chmod 755 /usr/local/bin/cvlancli'
+must good '! sh </shared/install-command && [ ! -e /etc/cvlan/token ] && rm /usr/local/bin/cvlancli'
+printed good 'has not confirmed'
 must good 'sh </shared/install-command && cvlancli set | grep "^forward-trusted-only.*true"'
 must anchor 'cvlancli set | grep "^forward-trusted-only.*false"'
 ! on anchor "$install_command --forward-trusted" >"$work/anchor.out" 2>&1 || failed anchor "the install command ignored a misspelt option"

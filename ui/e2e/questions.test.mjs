@@ -144,7 +144,7 @@ question("How do I add a laptop, without its hotspot's clients?", 2, async () =>
   assert.doesNotMatch(await created.textContent(), /forward.trusted.only/i);
   await laptop.check();
   await created.getByText(/; esac; \[ -n "\$s" \] && .* cvlan "\$u" "\$s" --forward-trusted-only$/).waitFor();
-  await created.getByText(/CVLAN_FORWARD_TRUSTED_ONLY=true.* >>\/etc\/cvlan\/machine\.env/).waitFor();
+  await created.getByText(/cvlancli set --ctrl-socket \S+ --forward-trusted-only &&/).waitFor();
 });
 
 question("How do I cut off a stolen laptop?", 3, async () => {

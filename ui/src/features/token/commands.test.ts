@@ -1,6 +1,6 @@
 import { spawnSync } from "node:child_process";
 import { createHash } from "node:crypto";
-import { mkdtempSync, readFileSync, rmSync } from "node:fs";
+import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { expect, onTestFinished, test } from "vitest";
@@ -24,17 +24,19 @@ test("a laptop's install command runs only a script that knows the option", () =
   expect(install(older, false)).toMatchObject({ status: 0, stdout: "cvj_abc joins\n" });
 });
 
-/** The token that the agent finds at its start. The mock `cvland` exits with this status. */
-function tokenAtStart(cvlandStatus: number): string {
+/** Returns what the mock agent does, in order. Its `cvlancli set` exits with this status. */
+function enrol(setStatus: number): string[] {
   const directory = mkdtempSync(join(tmpdir(), "cvlan-enrol-"));
   onTestFinished(() => rmSync(directory, { recursive: true }));
-  const mocks = `cvland() { return ${cvlandStatus}; }; systemctl() { :; }; cvlancli() { :; }`;
-  const commands = enrolCommands("cvj_abc", true).join("\n").replaceAll("/etc/cvlan", directory);
-  spawnSync("sh", ["-c", `${mocks}\n${commands}`]);
-  return readFileSync(join(directory, "token"), "utf8");
+  const mocks = `
+    cvlancli() { case $* in set*--forward-trusted-only) echo "set finds [$(token)]"; return ${setStatus} ;; esac; }
+    systemctl() { case $* in *start*cvlan-ctrl) echo "cvlan-ctrl finds [$(token)]" ;; esac; }
+    token() { cat /etc/cvlan/token; }`;
+  const text = [mocks, ...enrolCommands("cvj_abc", true), "token"].join("\n").replaceAll("/etc/cvlan", directory);
+  return spawnSync("sh", ["-c", text], { encoding: "utf8" }).stdout.trim().split("\n");
 }
 
-test("a laptop's installed agent gets the token only if it knows the option", () => {
-  expect(tokenAtStart(0)).toBe("cvj_abc\n");
-  expect(tokenAtStart(2)).toBe("");
+test("a laptop's installed agent gets the token only after it has confirmed the option", () => {
+  expect(enrol(0)).toEqual(["set finds []", "cvlan-ctrl finds [cvj_abc]", "cvj_abc"]);
+  expect(enrol(2)).toEqual(["set finds []"]);
 });

@@ -1,26 +1,24 @@
-/**
- * The commands that enrol a machine with a token. Version 0.6 would ignore a laptop's option, so only a script or an agent
- * that knows the option gets the token.
- */
+/** The commands that enrol a machine with a token. A laptop gets the token only where its option takes effect. */
 import { shellWord } from "../../lib/format";
 
 const OPTION = "--forward-trusted-only";
 
 /** For a machine that has the package. The token is in no process's arguments, and only root can read its file. */
 export function enrolCommands(secret: string, isLaptop: boolean): string[] {
-  const saveToken = `echo ${shellWord(secret)} >/etc/cvlan/token`;
-  const saveOption = "printf '\\nCVLAN_FORWARD_TRUSTED_ONLY=true\\n' >>/etc/cvlan/machine.env";
-  return [
+  const enrol = [
     "install -D -m 600 /dev/null /etc/cvlan/token",
-    isLaptop ? `cvland ${OPTION} --version && ${saveOption} && ${saveToken}` : saveToken,
+    `echo ${shellWord(secret)} >/etc/cvlan/token`,
     "systemctl enable cvland cvlan-ctrl && systemctl restart cvland cvlan-ctrl",
-    // An earlier `cvlancli set` would override the variable.
-    ...(isLaptop ? [`cvlancli set ${OPTION}`] : []),
-    "cvlancli status",
   ];
+  // An agent of 0.6 refuses the option. `cvlancli` finds the socket by itself only after cvlan-ctrl's first start.
+  const limit = `systemctl start cvland && cvlancli set --ctrl-socket /run/cvlan/ctrl.sock ${OPTION}`;
+  return [...(isLaptop ? [limit, ...enrol].join(" &&\n").split("\n") : enrol), "cvlancli status"];
 }
 
-/** The last statement of `line` runs the script in `$s`, unless that is empty. `$u` is the controller that has served it. */
+/**
+ * The script of a 0.6 controller would ignore the option, so it must not run. The last statement of `line` runs the
+ * script in `$s`, unless that is empty. `$u` is the controller that has served it.
+ */
 export function installCommand(line: string, isLaptop: boolean): string {
   if (!isLaptop) return line;
   const last = line.lastIndexOf("; ");
