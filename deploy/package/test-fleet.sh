@@ -125,8 +125,8 @@ echo "from installation to the first ping: $((SECONDS - begun)) s"
 must good '[ "$(grep -c "forward_trusted_only.: true" /var/lib/cvland/preferences.json)" = 2 ]'
 must good '[ /etc/cvlan/machine.env -ot /var/lib/cvland/wg.key ] && cvlancli set --forward-trusted-only=false'
 # The agent gets no token before it has confirmed the option.
-must good 'printf "%s\n" "#!/bin/sh" "exit 1" >/usr/local/bin/cvlancli && chmod 755 /usr/local/bin/cvlancli'
-must good '! sh </shared/install-command && [ ! -e /etc/cvlan/token ] && rm /usr/local/bin/cvlancli'
+must good 'printf "%s\n" "#!/bin/sh" "exit 1" >/srv/cvlancli && chmod 755 /srv/cvlancli'
+must good '! PATH=/srv:$PATH sh </shared/install-command && [ ! -e /etc/cvlan/token ]'
 printed good 'has not confirmed'
 must good 'sh </shared/install-command && cvlancli set | grep "^forward-trusted-only.*true"'
 must anchor 'cvlancli set | grep "^forward-trusted-only.*false"'
