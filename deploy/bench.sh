@@ -60,6 +60,8 @@ case $name in
   page) measured=(cvlan-api) ;;
 esac
 
+[[ $name != @(|cores|gateways|gateway_*|vpp_rules|tunnel_singly) || $(id -u) != 0 ]] || deploy/tools.sh ethtool
+
 # Builds the programs of the current directory's source, and links them into a directory.
 build() { # TARGET PROGRAMS
   # The list of packages decides the features, so only the programs vary.

@@ -70,9 +70,15 @@ impl PacketSocket {
         Ok(Self(socket))
     }
 
+    /// Waits while the veth's ring is full.
     pub fn send(&self, frame: &[u8]) -> anyhow::Result<()> {
-        rustix::io::write(&self.0, frame)?;
-        Ok(())
+        let started = Instant::now();
+        loop {
+            match rustix::io::write(&self.0, frame) {
+                Err(Errno::NOBUFS) if started.elapsed() < FLOOD_TIMEOUT => std::thread::yield_now(),
+                result => return result.map(drop).context("sending a frame to the gateway"),
+            }
+        }
     }
 
     /// Reads frames until one is expected. Returns false after `limit`.
