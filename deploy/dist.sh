@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Builds the release files for each architecture that this host supports: deploy/dist.sh OUT [check|compile|package]
 # These are archives, packages, software bills of materials and checksums. The build is reproducible.
-# VERSION=0.7.1 names a release. Without it, the package version contains the date and the commit, and sorts before the release.
+# VERSION=0.8.1 names a release. Without it, the package version contains the date and the commit, and sorts before the release.
 # FAST=1 builds slower programs sooner, for a trial.
 # ARCH=x86_64 builds only the native architecture. RELEASE_KEY=FILE signs the files.
 # REPO_KEY=FILE and REPO_URL=URL add the packages to the apt and rpm repositories in OUT/repo. See docs/install.md.
@@ -17,7 +17,7 @@ check() {
       { echo "$key is not a private Ed25519 key in PEM format; create one with: deploy/package/new-key.sh release release.pem" >&2; exit 2; }
   done
   [ -z "${REPO_KEY-}${REPO_URL-}" ] || deploy/package/repo.sh "$out/repo"
-  [[ ${VERSION-} =~ ^([0-9]+(\.[0-9]+)*)?$ ]] || { echo "VERSION=$VERSION: use numbers separated by dots, such as 0.7.1" >&2; exit 2; }
+  [[ ${VERSION-} =~ ^([0-9]+(\.[0-9]+)*)?$ ]] || { echo "VERSION=$VERSION: use numbers separated by dots, such as 0.8.1" >&2; exit 2; }
   [[ ${FAST-} =~ ^1?$ ]] || { echo "FAST=$FAST: use FAST=1, or omit it" >&2; exit 2; }
   [[ -z ${FAST-} || -z ${VERSION-} ]] || { echo "FAST=1 is for a trial, and VERSION names a release: omit one of them" >&2; exit 2; }
 }

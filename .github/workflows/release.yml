@@ -1,4 +1,4 @@
-# Publishes the signed packages and the images for a tag such as v0.7.1. docs/reference/packages.md describes the setup.
+# Publishes the signed packages and the images for a tag such as v0.8.1. docs/reference/packages.md describes the setup.
 name: Release
 
 on:

@@ -33,8 +33,10 @@ pub const LEVEL_10: u32 = 10;
 pub const LEVEL_11: u32 = 11;
 /// Feature level that added drift to the ledger.
 pub const LEVEL_12: u32 = 12;
-/// Feature level of version 0.7. It is not released yet.
+/// Feature level of version 0.7.
 pub const LEVEL_13: u32 = 13;
+/// Feature level of version 0.8. It is not released yet.
+pub const LEVEL_14: u32 = 14;
 
 /// An event body without its envelope.
 #[derive(Clone, Debug, PartialEq)]

@@ -17,7 +17,7 @@ use cvlan_proto::v1::{Event, event::Body};
 pub use crate::change::LedgerReplay;
 pub use crate::event::{
     DETAILS_LEVEL, EDITS_LEVEL, GATEWAYS_LEVEL, LEVEL_7, LEVEL_8, LEVEL_9, LEVEL_10, LEVEL_11,
-    LEVEL_12, LEVEL_13, SESSIONS_LEVEL, tenant_of, timestamp, timestamp_ms,
+    LEVEL_12, LEVEL_13, LEVEL_14, SESSIONS_LEVEL, tenant_of, timestamp, timestamp_ms,
 };
 pub use crate::event_level::event_level_min;
 pub use crate::id::Key;
@@ -34,7 +34,7 @@ impl StateMachine for Rules {
     type Rejection = Rejection;
     type Key = Key;
 
-    const LEVEL: u32 = LEVEL_13;
+    const LEVEL: u32 = LEVEL_14;
 
     fn decide(
         state: &State,

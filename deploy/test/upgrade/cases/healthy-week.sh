@@ -1,6 +1,6 @@
 # shellcheck shell=bash
 # A healthy company has no lasting alarm during a week with sleeping laptops, reboots, a leaver and the upgrade. A dead server is one.
-# From: 0.6.0
+# From: 0.7.0
 use_movable_clock
 export CVLAN_BACKUP_DIR=$HOME/backups
 create_network --ipv4 10.64.0.0/24
