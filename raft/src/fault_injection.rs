@@ -25,8 +25,6 @@ pub struct FaultInjection {
     pub stale_read: bool,
     /// The uncommitted tail below an installed snapshot is kept as history.
     pub kept_tail: bool,
-    /// A crashed leader resumes leadership without an election.
-    pub leader_restore: bool,
     /// Outcomes of numbered commands are forgotten in a new term.
     pub forgotten_once: bool,
     /// History is trimmed although the log requires keeping it.

@@ -15,17 +15,15 @@ use crate::head::Members;
 use crate::options::Options;
 use crate::recovery::{Recovered, RecoveryParams, recover};
 use crate::status::Stats;
+use crate::store::log::await_durable;
 use crate::store::{fork_marker, regressed};
-use crate::types::{Cfg, Entry, Frame, Leader, LeaderId, LogId, Payload, Vote, index};
+use crate::types::{Entry, Frame, Leader, LeaderId, LogId, Payload, Vote};
 use cvlan_base::id::{Epoch, Seq};
 use cvlan_base::log::EntryWriter;
 use cvlan_base::machine::{Context, StateMachine, SystemFact};
-use openraft::async_runtime::OneshotSender;
-use openraft::type_config::TypeConfigExt;
 use openraft::{AsyncRuntime, BasicNode, EntryPayload};
 use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, BTreeSet};
-use std::io;
 use std::sync::Arc;
 
 /// The directory's state before any change, including uncommitted entries.
@@ -83,6 +81,9 @@ pub(crate) async fn epoch_begin<M: StateMachine, RT: AsyncRuntime>(
     recovered: Recovered<M>,
     to: Option<Epoch>,
 ) -> Result<Forced, OpenError> {
+    if to.is_some() {
+        recovered.finish_install::<RT>().await?;
+    }
     let (head, wal) = (recovered.replay.head, recovered.wal);
     let found = Forced {
         epoch: head.epoch,
@@ -91,17 +92,6 @@ pub(crate) async fn epoch_begin<M: StateMachine, RT: AsyncRuntime>(
         members: Members::clone(&head.members),
         done: false,
     };
-    // A snapshot was installed but the log was not purged before shutdown. Purge it now, as the
-    // next start would.
-    let snapshot = recovered.replay.position.last;
-    if to.is_some()
-        && index(&snapshot) > index(&wal.marks().last)
-        && let Some(upto) = snapshot
-    {
-        await_durable::<RT>(|done| wal.purge(upto, done))
-            .await
-            .map_err(OpenError::io("purging the log"))?;
-    }
     let marks = wal.marks();
     let Some((last, to)) = marks.last.max(marks.purged).zip(to) else {
         close_log::<RT>(options, &wal).await?;
@@ -172,12 +162,4 @@ pub(crate) async fn close_log<RT: AsyncRuntime>(
     });
     closed.await.map_err(closing())?;
     on_disk::<RT, _>(&options.disk, Lane::Work, |_| ()).await.map_err(closing())
-}
-
-pub(crate) async fn await_durable<RT: AsyncRuntime>(
-    write: impl FnOnce(crate::store::state::OnDurable) -> io::Result<()>,
-) -> io::Result<()> {
-    let (tx, rx) = Cfg::<RT>::oneshot();
-    write(Box::new(move |result| drop(tx.send(result))))?;
-    rx.await.map_err(|_| io::Error::other("the disk is closed"))?
 }

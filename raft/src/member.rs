@@ -92,6 +92,7 @@ impl<M: StateMachine, RT: AsyncRuntime> Member<M, RT> {
             on_disk::<RT, _>(&options.disk, Lane::Log, move |files| recover::<M>(files, from))
                 .await;
         let recovered = recovered.map_err(OpenError::io("recovering"))??;
+        recovered.finish_install::<RT>().await?;
         let shared = MemberState::new(StartState {
             member: options.member,
             limits,
@@ -113,7 +114,7 @@ impl<M: StateMachine, RT: AsyncRuntime> Member<M, RT> {
         let known = Capabilities::of::<M>(&shared.limits);
         let peers = Peers::new(options.member, transport, shared.clock.clone(), epoch, known);
         let raft = start(&shared, options.timing, &peers).await?;
-        initialize_or_elect(&shared, &raft, options.initialize.then_some(options.address)).await?;
+        await_start(&raft, shared.member, options.initialize.then_some(options.address)).await?;
         if raft.voter_ids().all(|id| id == shared.member) {
             // There is no other clock to compare with.
             shared.voters_clock.compare(Vec::new(), 1, true);
@@ -639,9 +640,8 @@ async fn start<M: StateMachine, RT: AsyncRuntime>(
         election_timeout_min: timing.election_min_ms,
         election_timeout_max: timing.election_max_ms,
         enable_pre_vote: Some(true),
-        // A crashed leader may have lost entries that it had sent, so it must win an election
-        // before leading again.
-        enable_leader_restore: Some(is_injected(shared.faults.leader_restore)),
+        // A restarted leader would otherwise campaign without a pre-vote, and depose its successor.
+        enable_leader_restore: Some(false),
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: shared.limits.purge_behind,
         purge_batch_size: PURGE_BATCH.min(shared.limits.purge_behind.max(1)),
@@ -658,21 +658,16 @@ async fn start<M: StateMachine, RT: AsyncRuntime>(
     raft.map_err(|error| OpenError::Raft(error.to_string()))
 }
 
-/// Initialises a new log with this member, at `address`, as its only voter. The only voter of an
-/// existing log starts an election at once.
-async fn initialize_or_elect<M: StateMachine, RT: AsyncRuntime>(
-    shared: &Arc<MemberState<M, RT>>,
+/// Waits until Raft has published the stored membership. If there is none, and an `address` is
+/// given, this member becomes the only voter of a new log.
+async fn await_start<M: StateMachine, RT: AsyncRuntime>(
     raft: &Raft<M, RT>,
+    member: u64,
     address: Option<String>,
 ) -> Result<(), OpenError> {
     let failed = |error: &dyn ToString| OpenError::Raft(error.to_string());
-    if !raft.is_initialized().await.map_err(|error| failed(&error))? {
-        let Some(address) = address else { return Ok(()) };
-        let members = BTreeMap::from([(shared.member, BasicNode::new(address))]);
-        return raft.initialize(members).await.map_err(|error| failed(&error));
-    }
-    if raft.voter_ids().eq([shared.member]) {
-        raft.trigger().elect(false).await.map_err(|error| failed(&error))?;
-    }
-    Ok(())
+    let is_initialized = raft.is_initialized().await.map_err(|error| failed(&error))?;
+    let Some(address) = address.filter(|_| !is_initialized) else { return Ok(()) };
+    let members = BTreeMap::from([(member, BasicNode::new(address))]);
+    raft.initialize(members).await.map_err(|error| failed(&error))
 }

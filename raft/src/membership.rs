@@ -332,10 +332,12 @@ async fn probe_replication<M: StateMachine, RT: AsyncRuntime>(
 
 /// Confirms leadership with a quorum, so that the local membership is current. A deposed,
 /// partitioned leader would otherwise report a change as done that the cluster never saw.
+///
+/// It also waits for the first entry of this term to be committed. Raft refuses a change before that.
 async fn confirm_leadership<M: StateMachine, RT: AsyncRuntime>(
     member: &RunningMember<M, RT>,
 ) -> Result<(), ChangeError> {
-    let read = member.raft.get_read_linearizer(ReadPolicy::ReadIndex);
+    let read = member.raft.ensure_linearizable(ReadPolicy::ReadIndex);
     match Cfg::<RT>::timeout(CHANGE_TIMEOUT, read).await {
         Ok(Ok(_)) => Ok(()),
         Ok(Err(RaftError::Fatal(_))) => Err(MemberError::Stopped.into()),
@@ -371,9 +373,9 @@ fn behind<M: StateMachine, RT: AsyncRuntime>(member: &RunningMember<M, RT>, id: 
     last.saturating_sub(matched.map_or(0, |id| id.index + 1))
 }
 
-/// A change of voters takes two steps. A leader that is lost between them leaves the joint
-/// configuration behind, which needs a majority of both sets. The next leader takes the second step
-/// (Raft dissertation, section 4.3).
+/// A leader of version 0.7 or earlier changes the voters in two steps. If it is lost between them,
+/// the log ends with the joint configuration, which needs a majority of both sets. The next leader
+/// takes the second step (Raft dissertation, section 4.3).
 pub(crate) async fn finish_joint_consensus<M: StateMachine, RT: AsyncRuntime>(
     raft: &Raft<M, RT>,
 ) -> Result<(), ChangeError> {
@@ -436,7 +438,7 @@ pub(crate) fn can_hand_over<M: StateMachine, RT: AsyncRuntime>(
 /// leader.
 ///
 /// Once the transfer starts, this leader accepts no writes and sends no heartbeats, and its
-/// followers may vote for others. If the target dies, another up-to-date voter is elected within
+/// followers may vote for others. If the target dies, an up-to-date voter is elected within
 /// about one election timeout. The target is therefore pinged first.
 pub(crate) async fn hand_over<M: StateMachine, RT: AsyncRuntime>(
     member: &RunningMember<M, RT>,

@@ -124,7 +124,7 @@ impl Limits {
 /// random election timeout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timing {
-    /// Heartbeat interval: 250. Raft's timer ticks five times as often, on every member.
+    /// Heartbeat interval: 250.
     pub heartbeat_ms: u64,
     /// Shortest election timeout: 400.
     pub election_min_ms: u64,

@@ -13,15 +13,16 @@ use crate::fault_injection::FaultInjection;
 use crate::options::Limits;
 use crate::replay::{self, Replay, ReplayError, Replayed, Step, decode_entry, probe};
 use crate::status::Stats;
+use crate::store::log::await_durable;
 use crate::store::snapshot::{LatestSnapshot, Snapshot};
 use crate::store::state::WalSetup;
 use crate::store::wal::Wal;
 use crate::store::{fork_marker, open, regressed, snapshot};
-use crate::types::{Entry, LogId, SnapshotMeta, entry_bytes, index};
+use crate::types::{Entry, LogId, entry_bytes, index};
 use cvlan_base::id::{Epoch, Seq};
 use cvlan_base::log::entry_decode;
 use cvlan_base::machine::StateMachine;
-use openraft::EntryPayload;
+use openraft::{AsyncRuntime, EntryPayload};
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::mpsc::sync_channel;
@@ -35,6 +36,20 @@ pub(crate) struct Recovered<M: StateMachine> {
     pub(crate) log_growth: [u64; 2],
     /// The first event that can be read.
     pub(crate) history_from: Seq,
+}
+
+impl<M: StateMachine> Recovered<M> {
+    /// Purges a log that ends before its snapshot. A crash during the snapshot's installation leaves such a log.
+    ///
+    /// openraft 0.10.2 does this only if the log's last entry is not from a later term. Otherwise the next entry would
+    /// leave a gap in the log, and stop the member at every start.
+    pub(crate) async fn finish_install<RT: AsyncRuntime>(&self) -> Result<(), OpenError> {
+        let last = index(&self.wal.marks().last);
+        let ahead = self.replay.position.last.filter(|snapshot| Some(snapshot.index) > last);
+        let Some(upto) = ahead else { return Ok(()) };
+        let purged = await_durable::<RT>(|done| self.wal.purge(upto, done)).await;
+        purged.map_err(OpenError::io("purging the log"))
+    }
 }
 
 /// The parameters of a recovery.
@@ -110,19 +125,6 @@ pub(crate) fn recover<M: StateMachine>(
         next_index(&marks.committed.max(marks.purged))
     };
     let (replay, log_growth) = fold(replay, &wal, start..end, known_level)?;
-    // openraft needs a snapshot that covers all purged entries. If those on disk are older or
-    // corrupt, the rebuilt state serves as one.
-    let covers = |latest_snapshot: &LatestSnapshot<M::State>| {
-        latest_snapshot.meta.last_log_id >= marks.purged
-    };
-    let latest_snapshot = latest_snapshot.filter(covers).or_else(|| {
-        let (position, head) = (&replay.position, Arc::new(replay.head.clone()));
-        let meta = SnapshotMeta {
-            last_log_id: position.last,
-            last_membership: position.membership.clone(),
-        };
-        marks.purged.map(|_| LatestSnapshot { meta, head, created_us: None, written: false })
-    });
     let history_from = history_from(&wal, &replay)?;
     wal.prepare();
     Ok(Recovered { wal, replay, latest_snapshot, log_growth, history_from })

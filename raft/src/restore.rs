@@ -12,9 +12,10 @@
 use crate::base_snapshot::BaseSnapshot;
 use crate::disk::{Files, Lane, on_disk};
 use crate::error::{OpenError, VerifyError};
-use crate::force::{Forced, await_durable, close_log, epoch_begin, recovered};
+use crate::force::{Forced, close_log, epoch_begin, recovered};
 use crate::head::{Head, Members};
 use crate::options::Options;
+use crate::store::log::await_durable;
 use crate::store::snapshot::{self, Snapshot};
 use crate::tree;
 use crate::types::{Entry, Frame, Leader, LeaderId, LogId, Payload, SnapshotMeta, Vote};

@@ -6,7 +6,9 @@ use openraft::impls::{BoxedErrorSource, InlineBatch, leader_id_adv};
 use openraft::raft::responder::Responder;
 use openraft::type_config::alias::{MpscReceiverOf, MpscSenderOf, OneshotSenderOf};
 use openraft::vote::RaftLeaderId;
-use openraft::{AsyncRuntime, BasicNode, EntryPayload, OptionalSend, RaftTypeConfig};
+use openraft::{
+    AsyncRuntime, BasicNode, ChangeMembers, EntryPayload, OptionalSend, RaftTypeConfig,
+};
 use serde::{Deserialize, Serialize};
 use std::cmp::Ordering;
 use std::fmt;
@@ -56,6 +58,8 @@ impl<RT: AsyncRuntime> RaftTypeConfig for Cfg<RT> {
     type Term = u64;
     type LeaderId = LeaderId;
     type Vote = Vote;
+    type Membership = Configuration;
+    type MembershipEdit = ChangeMembers<u64, BasicNode>;
     type Payload = Payload;
     type Entry = Entry;
     type AsyncRuntime = RT;
@@ -77,13 +81,15 @@ pub(crate) type Leader = <LeaderId as RaftLeaderId>::Committed;
 /// The position of an entry in the Raft log: term, leader and index.
 pub type LogId = openraft::LogId<Leader>;
 pub type Vote = openraft::Vote<LeaderId>;
-pub type Payload = EntryPayload<Frame, u64, BasicNode>;
+/// The voters and learners.
+pub type Configuration = openraft::Membership<u64, BasicNode>;
+pub type Payload = EntryPayload<Frame, Configuration>;
 pub type Entry = openraft::Entry<Leader, Payload>;
 /// The membership and the id of the entry that set it.
-pub type Membership = openraft::StoredMembership<Leader, u64, BasicNode>;
+pub type Membership = openraft::StoredMembership<Leader, Configuration>;
 /// openraft's description of a snapshot.
-pub type SnapshotMeta = openraft::storage::SnapshotMeta<Leader, u64, BasicNode>;
-pub(crate) type Snap<S> = openraft::storage::Snapshot<Leader, u64, BasicNode, S>;
+pub type SnapshotMeta = openraft::storage::SnapshotMeta<Leader, Configuration>;
+pub(crate) type Snap<S> = openraft::storage::Snapshot<Leader, Configuration, S>;
 /// Sender of a runtime's bounded channel.
 pub type Tx<RT, T> = MpscSenderOf<Cfg<RT>, T>;
 /// Receiver of a runtime's bounded channel.

@@ -3,7 +3,7 @@
 use crate::cluster::run;
 use crate::lock;
 use crate::report::{Report, Tally};
-use crate::runtime::NodeRt;
+use crate::runtime::{NodeRt, TaskPoll};
 use crate::setup::{Setup, reproduce};
 use crate::trace::Trace;
 use openraft::AsyncRuntime;
@@ -17,30 +17,21 @@ use std::sync::{Mutex, Once};
 use std::time::{Duration, Instant};
 
 /// The wall-time limit of one seed, excluding time spent waiting for a CPU. Only this limit catches
-/// a task that never yields.
+/// a livelock or a deadlock.
 pub const WALL_LIMIT: Duration = Duration::from_secs(120);
 
 thread_local! {
     static PANIC: RefCell<Option<String>> = const { RefCell::new(None) };
-    /// The command that reproduces this thread's seed.
-    static REPRODUCE_COMMAND: RefCell<String> = const { RefCell::new(String::new()) };
 }
 
 /// Records every further panic on this thread, because the runtime hides a task's panic in its
-/// handle. A panic of the executor itself (a livelock or deadlock) leaves it locked, so that one is
-/// printed and exits the process.
+/// handle.
 fn watch_panics() {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {
         let before = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |panic| {
             let text = panic.to_string().replace('\n', " ");
-            if text.contains("rt-sim: ") {
-                let command =
-                    REPRODUCE_COMMAND.try_with(|line| line.borrow().clone()).unwrap_or_default();
-                eprintln!("VIOLATION: {text}\n  {command}");
-                std::process::exit(1);
-            }
             let watched = PANIC.try_with(|recorded| {
                 recorded.borrow_mut().as_mut().map(|recorded| recorded.push_str(&text)).is_some()
             });
@@ -66,16 +57,15 @@ pub fn run_world(
     world: impl Future<Output = u64>,
 ) -> (u64, Option<String>) {
     watch_panics();
-    REPRODUCE_COMMAND.set(reproduce(seed, setup));
     let mut rt = NodeRt::with_seed(seed);
-    rt.sim().record_trace(setup.schedule);
-    // A task's panic stays in its handle and is recorded by the hook. This catches the executor's
-    // own panics.
-    let virtual_ms = catch_unwind(AssertUnwindSafe(|| rt.block_on(world))).unwrap_or_default();
     if setup.schedule {
-        for step in rt.sim().take_trace() {
-            trace.line(format_args!("{step}"));
-        }
+        rt.record_polls();
+    }
+    // A task's panic stays in its handle and is recorded by the hook. This catches a panic
+    // of `world` itself.
+    let virtual_ms = catch_unwind(AssertUnwindSafe(|| rt.block_on(world))).unwrap_or_default();
+    for TaskPoll { task, at_us } in rt.take_polls() {
+        trace.line(format_args!("poll task {task} at {at_us}"));
     }
     drop(rt);
     (virtual_ms, take_panic().map(|panic| format!("panic: {panic}")))

@@ -9,7 +9,7 @@ use std::fmt::Write;
 pub type InjectableBug = (&'static str, fn(&mut Setup) -> &mut bool);
 
 /// The injectable bugs by name. The checks must find each of them.
-pub const INJECTABLE_BUGS: [InjectableBug; 25] = [
+pub const INJECTABLE_BUGS: [InjectableBug; 24] = [
     ("skip_fsync", |setup| &mut setup.faults.skip_fsync),
     ("early_ack", |setup| &mut setup.faults.early_ack),
     ("wrong_quorum", |setup| &mut setup.faults.wrong_quorum),
@@ -19,7 +19,6 @@ pub const INJECTABLE_BUGS: [InjectableBug; 25] = [
     ("out_of_order", |setup| &mut setup.faults.out_of_order),
     ("stale_read", |setup| &mut setup.faults.stale_read),
     ("kept_tail", |setup| &mut setup.faults.kept_tail),
-    ("leader_restore", |setup| &mut setup.faults.leader_restore),
     ("forgotten_once", |setup| &mut setup.faults.forgotten_once),
     ("kept_goes", |setup| &mut setup.faults.trims_retained),
     ("held_goes", |setup| &mut setup.faults.trims_pinned),

@@ -101,7 +101,7 @@ mod tests {
         ]
         .join("|");
         // A hash, so that a search and replace cannot change both sides.
-        let hash = format!("{:x}", Sha256::digest(&fragments));
+        let hash = hex::encode(Sha256::digest(&fragments));
         assert_eq!(&hash[..16], "4a08aa70c0a8ded8", "{fragments}");
     }
 

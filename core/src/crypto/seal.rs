@@ -2,8 +2,8 @@
 //! (draft-irtf-cfrg-xchacha-03). The secret's purpose is the associated data, so a secret sealed
 //! for one purpose cannot be opened for another.
 
+use chacha20poly1305::XChaCha20Poly1305;
 use chacha20poly1305::aead::{Aead, KeyInit, Payload};
-use chacha20poly1305::{XChaCha20Poly1305, XNonce};
 use cvlan_proto::v1::Sealed;
 use hmac::{Hmac, Mac};
 use sha2::Sha256;
@@ -78,8 +78,7 @@ impl ClusterKey {
     pub fn seal(&self, purpose: &str, nonce: [u8; 24], secret: &[u8]) -> Result<Sealed, SealError> {
         let payload = Payload { msg: secret, aad: purpose.as_bytes() };
         let cipher = XChaCha20Poly1305::new(&self.key.into());
-        let ciphertext =
-            cipher.encrypt(XNonce::from_slice(&nonce), payload).map_err(|_| SealError::Broken)?;
+        let ciphertext = cipher.encrypt(&nonce.into(), payload).map_err(|_| SealError::Broken)?;
         Ok(Sealed { key_id: self.id.clone(), nonce: nonce.to_vec(), ciphertext })
     }
 
@@ -93,7 +92,7 @@ impl ClusterKey {
         let nonce: [u8; 24] = sealed.nonce.as_slice().try_into().map_err(|_| SealError::Broken)?;
         let payload = Payload { msg: &sealed.ciphertext, aad: purpose.as_bytes() };
         let cipher = XChaCha20Poly1305::new(&self.key.into());
-        cipher.decrypt(XNonce::from_slice(&nonce), payload).map_err(|_| SealError::Broken)
+        cipher.decrypt(&nonce.into(), payload).map_err(|_| SealError::Broken)
     }
 }
 
@@ -107,7 +106,7 @@ impl ClusterKey {
             // 32 bytes are always a valid HKDF-SHA256 output length.
             let _ = hkdf::Hkdf::<Sha256>::new(None, &self.key).expand(purpose.as_bytes(), half);
         }
-        let mut mac = <Hmac<Sha256> as Mac>::new(&key.into());
+        let mut mac = Hmac::<Sha256>::new(&key.into());
         parts.iter().for_each(|part| mac.update(part));
         mac.finalize().into_bytes().into()
     }
@@ -135,6 +134,16 @@ mod tests {
         let after = both.sealing_with("k3").unwrap();
         assert_eq!((after.id.as_str(), after.key, after.others.len()), ("k3", [3; 32], 1));
         assert_eq!(after.open("jwt", &sealed).unwrap(), b"secret");
+    }
+
+    /// Logs store these bytes. The expected values come from libsodium and Python's `hmac`.
+    #[test]
+    fn ciphertext_and_mac_never_change() {
+        let key = ClusterKey::new("k1", [1; 32]);
+        let sealed = key.seal("jwt", [2; 24], b"secret").unwrap();
+        assert_eq!(hex::encode(sealed.ciphertext), "bf03559dcf0366582376aa69e7930529fe2ea8a003ee");
+        let mac = "fb4425371e2ff0f36fac0f869d5e35f4f0146a4f02cf8ad55999cde4dd699432";
+        assert_eq!(hex::encode(key.mac("a", &[b"onetwo"])), mac);
     }
 
     #[test]

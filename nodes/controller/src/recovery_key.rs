@@ -11,6 +11,11 @@ use std::path::Path;
 const PREFIX: &str = "AGE-SECRET-KEY-1";
 const FILE_BYTES_MAX: u64 = 64 << 10;
 
+#[expect(deprecated, reason = "age prefers post-quantum keys, but backups are encrypted to X25519")]
+pub fn generate() -> Identity {
+    Identity::generate()
+}
+
 pub fn read(path: &Path) -> anyhow::Result<Identity> {
     check_path(path)?;
     let mut bytes = Vec::new();
@@ -24,7 +29,7 @@ pub fn read_or_create(path: &Path) -> anyhow::Result<Identity> {
     if path.exists() {
         return read(path);
     }
-    let key = Identity::generate();
+    let key = generate();
     let write = || -> std::io::Result<()> {
         let path = std::path::absolute(path)?;
         let dir = path.parent().unwrap_or(&path);
@@ -70,9 +75,9 @@ mod tests {
 
     #[test]
     fn a_key_is_found_or_refused() {
-        let identity = Identity::generate();
+        let identity = generate();
         let key = identity.to_string().expose_secret().to_owned();
-        let other = Identity::generate().to_string();
+        let other = generate().to_string();
         for (text, refusal) in [
             (format!("\u{feff}{key}\r\n"), None),
             (format!("# note\n key: \"{}\"", key.to_lowercase()), None),

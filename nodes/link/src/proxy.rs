@@ -94,7 +94,7 @@ impl fmt::Debug for Proxy {
 impl Proxy {
     /// `except` lists the hosts that bypass the proxy, in the format of `NO_PROXY`.
     pub fn new(url: &str, except: &str) -> Result<Self, ProxyInvalid> {
-        let all = Matcher::builder().https(url).build();
+        let all = Matcher::builder().https(url).build_strict().map_err(|_| ProxyInvalid)?;
         let any = Uri::from_static("https://controller.invalid");
         let found = all.intercept(&any).ok_or(ProxyInvalid)?;
         let credentials = found.basic_auth().cloned();
@@ -102,9 +102,8 @@ impl Proxy {
         if plain.scheme() != "http" {
             return Err(ProxyInvalid);
         }
-        // The matcher applies `*` to all host names, but not to IP addresses.
-        let none = except.split(',').any(|host| host.trim() == "*");
-        let hosts = Matcher::builder().https(if none { "" } else { url }).no(except).build();
+        let hosts = Matcher::builder().https(url).no(except);
+        let hosts = hosts.build_strict().map_err(|_| ProxyInvalid)?;
         Ok(Self { url: plain, credentials, hosts: Arc::new(hosts) })
     }
 

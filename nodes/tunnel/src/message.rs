@@ -15,8 +15,8 @@
 //! fields.
 
 use crate::{MTU, MTU_MAX, PublicKey};
+use chacha20poly1305::ChaCha20Poly1305;
 use chacha20poly1305::aead::{Aead, KeyInit};
-use chacha20poly1305::{ChaCha20Poly1305, Nonce};
 use cvlan_base::net::relay::PATH_MESSAGE_MAGIC as MAGIC;
 use cvlan_base::net::udp_relay::{Token, derive_token};
 use sha2::{Digest, Sha256};
@@ -205,7 +205,7 @@ impl PeerKeys {
         getrandom::fill(&mut nonce).ok()?;
         let mut packet = [&MAGIC[..], &self.own, &nonce].concat();
         let body = [&[kind][..], body].concat();
-        let sealed = self.seal.encrypt(Nonce::from_slice(&nonce), &body[..]).ok()?;
+        let sealed = self.seal.encrypt(&nonce.into(), &body[..]).ok()?;
         packet.extend_from_slice(&sealed);
         Some(packet)
     }
@@ -217,7 +217,7 @@ impl PeerKeys {
         }
         let (header, sealed) = packet.split_at_checked(HEADER_BYTES)?;
         let nonce: &[u8; NONCE_BYTES] = header.last_chunk()?;
-        Message::decode(&self.open.decrypt(Nonce::from_slice(nonce), sealed).ok()?)
+        Message::decode(&self.open.decrypt(nonce.into(), sealed).ok()?)
     }
 }
 

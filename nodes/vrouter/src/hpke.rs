@@ -6,7 +6,7 @@
 use hpke::aead::ChaCha20Poly1305;
 use hpke::kdf::HkdfSha256;
 use hpke::kem::X25519HkdfSha256 as Kem;
-use hpke::rand_core::{CryptoRng, RngCore, impls};
+use hpke::rand_core::{Infallible, TryCryptoRng, TryRng, utils};
 use hpke::{Deserializable, OpModeR, OpModeS, Serializable};
 use x25519_dalek::{PublicKey, StaticSecret};
 
@@ -20,21 +20,24 @@ pub(crate) struct HpkeError;
 /// Adapts a source of cryptographic randomness to the trait that `hpke` requires.
 struct Random<F>(F);
 
-impl<F: FnMut(&mut [u8])> RngCore for Random<F> {
-    fn next_u32(&mut self) -> u32 {
-        impls::next_u32_via_fill(self)
+impl<F: FnMut(&mut [u8])> TryRng for Random<F> {
+    type Error = Infallible;
+
+    fn try_next_u32(&mut self) -> Result<u32, Infallible> {
+        utils::next_word_via_fill(self)
     }
 
-    fn next_u64(&mut self) -> u64 {
-        impls::next_u64_via_fill(self)
+    fn try_next_u64(&mut self) -> Result<u64, Infallible> {
+        utils::next_word_via_fill(self)
     }
 
-    fn fill_bytes(&mut self, bytes: &mut [u8]) {
+    fn try_fill_bytes(&mut self, bytes: &mut [u8]) -> Result<(), Infallible> {
         (self.0)(bytes);
+        Ok(())
     }
 }
 
-impl<F: FnMut(&mut [u8])> CryptoRng for Random<F> {}
+impl<F: FnMut(&mut [u8])> TryCryptoRng for Random<F> {}
 
 fn decode_key<K: Deserializable>(bytes: &[u8]) -> Result<K, HpkeError> {
     K::from_bytes(bytes).map_err(|_| HpkeError)
@@ -49,7 +52,7 @@ pub(crate) fn seal(
     message: &[u8],
 ) -> Result<Vec<u8>, HpkeError> {
     let sender = (decode_key(own.as_bytes())?, decode_key(PublicKey::from(own).as_bytes())?);
-    let sealed = hpke::single_shot_seal::<ChaCha20Poly1305, HkdfSha256, Kem, _>(
+    let sealed = hpke::single_shot_seal_with_rng::<ChaCha20Poly1305, HkdfSha256, Kem>(
         &OpModeS::Auth(sender),
         &decode_key(to.as_bytes())?,
         info,

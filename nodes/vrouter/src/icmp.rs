@@ -106,6 +106,6 @@ fn is_error(transport: &TransportSlice<'_>) -> bool {
                 | Icmpv4Type::ParameterProblem(_)
         ),
         TransportSlice::Icmpv6(icmp) => icmp.type_u8() < ICMPV6_INFORMATIONAL,
-        TransportSlice::Udp(_) | TransportSlice::Tcp(_) => false,
+        TransportSlice::Udp(_) | TransportSlice::Tcp(_) | TransportSlice::Igmp(_) => false,
     }
 }

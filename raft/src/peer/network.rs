@@ -18,8 +18,8 @@ use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkFactory, v2::RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError,
-    StreamAppendResult, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::type_config::TypeConfigExt;
 use openraft::{AsyncRuntime, BasicNode, OptionalSend};
@@ -70,24 +70,20 @@ fn unexpected_response<RT: AsyncRuntime>(response: &Response) -> RPCError<Cfg<RT
     NetworkError::from_string(format!("unexpected response {response:?}")).into()
 }
 
-type Appended<RT> = Result<StreamAppendResult<Cfg<RT>>, RPCError<Cfg<RT>>>;
+type Appended<RT> = Result<AppendResult<Cfg<RT>>, RPCError<Cfg<RT>>>;
 type Sent<RT> = Pin<Box<dyn Future<Output = (usize, Appended<RT>)> + Send>>;
 type Sending<RT> = Pin<Box<dyn Future<Output = Result<(usize, Sent<RT>), CallError>> + Send>>;
 
 /// A stream of append requests in flight, in order.
 struct AppendStream<RT: AsyncRuntime, S> {
     link: Arc<Link<RT>>,
-    /// Opened for the first request: openraft backs off within its request stream, not before it
-    /// asks for a new stream.
-    conn: Option<Arc<Conn<RT>>>,
+    conn: Arc<Conn<RT>>,
     input: S,
     has_input: bool,
     part_bytes: usize,
     /// The request that is being sent. The next one is not polled until it is done.
     sending: Option<Sending<RT>>,
     in_flight: FuturesOrdered<Sent<RT>>,
-    /// The last entry of each request, including the one that is being sent.
-    last_entries: VecDeque<Option<LogId>>,
     bytes: usize,
 }
 
@@ -124,26 +120,13 @@ impl<RT: AsyncRuntime, S: Stream<Item = AppendEntriesRequest<Cfg<RT>>> + Send + 
             match Cfg::<RT>::select2(next_response, pin!(step)).await {
                 Select2::First(Some((bytes, response))) => {
                     self.bytes -= bytes;
-                    let last = self.last_entries.pop_front();
-                    // openraft applies a response to every request with the same last entry,
-                    // including requests sent later. A paused leader would then believe that it is
-                    // still the leader, based on a response from before the pause.
-                    let repeats = last.is_some() && self.last_entries.front() == last.as_ref();
-                    if !(repeats && matches!(response, Ok(Ok(_)))) {
-                        return Some(response);
-                    }
+                    return Some(response);
                 }
                 Select2::First(None) => {}
                 Select2::Second(Step::Next(None)) => self.has_input = false,
                 Select2::Second(Step::Next(Some(request))) => {
-                    self.last_entries.push_back(last_entry(&request));
-                    match self.connection().await {
-                        Ok(conn) => {
-                            let sending = send(self.link.clone(), conn, request, self.part_bytes);
-                            self.sending = Some(Box::pin(sending));
-                        }
-                        Err(error) => return Some(Err(rpc_error(error))),
-                    }
+                    let (link, conn) = (self.link.clone(), self.conn.clone());
+                    self.sending = Some(Box::pin(send(link, conn, request, self.part_bytes)));
                 }
                 Select2::Second(Step::Sent(Ok((bytes, sent)))) => {
                     self.sending = None;
@@ -154,20 +137,6 @@ impl<RT: AsyncRuntime, S: Stream<Item = AppendEntriesRequest<Cfg<RT>>> + Send + 
             }
         }
     }
-
-    async fn connection(&mut self) -> Result<Arc<Conn<RT>>, CallError> {
-        if let Some(conn) = &self.conn {
-            return Ok(conn.clone());
-        }
-        let conn = self.link.connected(APPEND_TIMEOUT).await?;
-        self.conn = Some(conn.clone());
-        Ok(conn)
-    }
-}
-
-/// The last entry that a member has once it has accepted this request.
-fn last_entry<RT: AsyncRuntime>(request: &AppendEntriesRequest<Cfg<RT>>) -> Option<LogId> {
-    request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id)
 }
 
 /// Sends a request. Returns its size and a future for its response.
@@ -177,7 +146,7 @@ async fn send<RT: AsyncRuntime>(
     request: AppendEntriesRequest<Cfg<RT>>,
     part_bytes: usize,
 ) -> Result<(usize, Sent<RT>), CallError> {
-    let (leader, prev, last) = (request.vote.leader_id, request.prev_log_id, last_entry(&request));
+    let (leader, prev, last) = (request.vote.leader_id, request.prev_log_id, request.last_log_id());
     let body = put_entries(&request.entries);
     let (vote, commit) = ((&request.vote).into(), request.leader_commit.as_ref().map(Into::into));
     let (before, bytes) = (prev.as_ref().map(Into::into), body.len());
@@ -245,8 +214,8 @@ fn append_result<RT: AsyncRuntime>(
         (Response::Conflict, Some(prev)) if link.acknowledged.is_lost(link.to, leader, prev) => {
             Err(Unreachable::from_string("it lost entries that it had acknowledged").into())
         }
-        (Response::Conflict, Some(prev)) => Ok(Err(StreamAppendError::Conflict(prev))),
-        (Response::HigherVote(vote), _) => Ok(Err(StreamAppendError::HigherVote(vote.into()))),
+        (Response::Conflict, Some(log_id)) => Ok(Err(AppendError::Conflict { log_id, hint: None })),
+        (Response::HigherVote(vote), _) => Ok(Err(AppendError::HigherVote(vote.into()))),
         (other, _) => Err(unexpected_response(&other)),
     }
 }
@@ -258,11 +227,10 @@ impl<M: StateMachine, RT: AsyncRuntime> RaftNetworkV2<Cfg<RT>> for Peer<M, RT> {
         &mut self,
         request: AppendEntriesRequest<Cfg<RT>>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<Cfg<RT>>, RPCError<Cfg<RT>>> {
+    ) -> Appended<RT> {
         let once = futures_util::stream::iter([request]);
         let response = self.stream_append(once, option).await?.next().await;
-        let lost = || RPCError::from(NetworkError::from_string("no response"));
-        Ok(response.ok_or_else(lost)??.into())
+        response.unwrap_or_else(|| Err(NetworkError::from_string("no response").into()))
     }
 
     /// Pipelines requests over one connection: sends the leader's entries and yields the responses.
@@ -276,16 +244,16 @@ impl<M: StateMachine, RT: AsyncRuntime> RaftNetworkV2<Cfg<RT>> for Peer<M, RT> {
     {
         Box::pin(async move {
             let link = self.link.clone();
+            let conn = link.connected(APPEND_TIMEOUT).await.map_err(rpc_error)?;
             let (part_bytes, in_flight) = (self.part_bytes, FuturesOrdered::new());
             let appending = AppendStream {
                 link,
-                conn: None,
+                conn,
                 input,
                 has_input: true,
                 part_bytes,
                 sending: None,
                 in_flight,
-                last_entries: VecDeque::new(),
                 bytes: 0,
             };
             let responses = unfold(Some(appending), |state| async move {
@@ -353,12 +321,6 @@ impl<M: StateMachine, RT: AsyncRuntime> RaftNetworkV2<Cfg<RT>> for Peer<M, RT> {
 }
 
 impl<M: StateMachine, RT: AsyncRuntime> Peer<M, RT> {
-    /// A peer on this link that never splits a body into parts.
-    #[cfg(test)]
-    pub(crate) fn with_link(link: Arc<Link<RT>>, disk: Arc<dyn Disk>) -> Self {
-        Self { link, disk, packed: Arc::default(), part_bytes: usize::MAX, _machine: PhantomData }
-    }
-
     async fn request_vote(
         &self,
         pre: bool,
@@ -369,7 +331,7 @@ impl<M: StateMachine, RT: AsyncRuntime> Peer<M, RT> {
             pre,
             vote: (&request.vote).into(),
             last: request.last_log_id.as_ref().map(Into::into),
-            transfer: request.leadership_transfer,
+            transfer: request.leadership_transfer_from.is_some(),
         };
         match self.link.call(message, &[], option.soft_ttl()).await.map_err(rpc_error)? {
             (Response::Vote { vote, granted, last }, _) => {

@@ -13,13 +13,14 @@ use futures_util::{Stream, StreamExt};
 use openraft::AsyncRuntime;
 use openraft::async_runtime::{MpscReceiver, MpscSender};
 use openraft::errors::Fatal;
-use openraft::raft::{AppendEntriesRequest, StreamAppendError, StreamAppendResult};
+use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult};
 use openraft::type_config::TypeConfigExt;
 use std::collections::VecDeque;
+use std::fmt::Display;
 use std::pin::Pin;
 
 type Results<RT> =
-    Pin<Box<dyn Stream<Item = Result<StreamAppendResult<Cfg<RT>>, Fatal<Cfg<RT>>>> + Send>>;
+    Pin<Box<dyn Stream<Item = Result<AppendResult<Cfg<RT>>, Fatal<Cfg<RT>>>> + Send>>;
 
 /// A request that awaits its response.
 pub(crate) struct PendingAppend {
@@ -73,7 +74,7 @@ impl<RT: AsyncRuntime> Appends<RT> {
             let appended = self.appended;
             *self = Self { appended, ..Self::new(raft) };
         }
-        let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
+        let last = request.last_log_id();
         if !self.failed && self.feed.send(request).await.is_err() {
             self.failed = true;
         }
@@ -88,19 +89,27 @@ impl<RT: AsyncRuntime> Appends<RT> {
         let result = if self.failed { None } else { self.results.next().await };
         let Some(pending) = self.pending.pop_front() else { return std::future::pending().await };
         let response = match result {
-            Some(Ok(Ok(last))) if last == pending.last => {
-                self.appended = self.appended.max(last);
-                return (pending, Response::Appended);
-            }
-            Some(Ok(Ok(_))) => Response::Unable("the entries were only partially appended".into()),
-            Some(Ok(Err(StreamAppendError::Conflict(_)))) => Response::Conflict,
-            Some(Ok(Err(StreamAppendError::HigherVote(vote)))) => {
-                Response::HigherVote((&vote).into())
-            }
-            Some(Err(fatal)) => Response::Unable(fatal.to_string()),
+            Some(outcome) => append_response(outcome, pending.last),
             None => Response::Unable("an earlier request was rejected".into()),
         };
-        self.failed = true;
+        match response {
+            Response::Appended => self.appended = self.appended.max(pending.last),
+            _ => self.failed = true,
+        }
         (pending, response)
+    }
+}
+
+/// The response to an append request whose last entry is `last`.
+pub(crate) fn append_response<RT: AsyncRuntime>(
+    outcome: Result<AppendResult<Cfg<RT>>, impl Display>,
+    last: Option<LogId>,
+) -> Response {
+    match outcome {
+        Ok(Ok(appended)) if appended == last => Response::Appended,
+        Ok(Ok(_)) => Response::Unable("the entries were only partially appended".into()),
+        Ok(Err(AppendError::Conflict { .. })) => Response::Conflict,
+        Ok(Err(AppendError::HigherVote(vote))) => Response::HigherVote((&vote).into()),
+        Err(fatal) => Response::Unable(fatal.to_string()),
     }
 }

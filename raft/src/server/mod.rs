@@ -29,7 +29,7 @@ use crate::peer::link::check;
 use crate::peer::snapshot_transfer;
 use crate::running_member::{RunningMember, TaskContext};
 use crate::server::append_chunks::Parts;
-use crate::server::append_queue::Appends;
+use crate::server::append_queue::{Appends, append_response};
 use crate::store::codec::{Id, StoredVote};
 use crate::sync::lock;
 use crate::transport::Pipe;
@@ -43,9 +43,7 @@ use futures_util::future::{Either, pending};
 use futures_util::stream::FuturesUnordered;
 use openraft::AsyncRuntime;
 use openraft::async_runtime::{MpscReceiver, MpscSender, Mutex, Select4, WatchReceiver};
-use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest,
-};
+use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteRequest};
 use openraft::type_config::TypeConfigExt;
 use openraft::type_config::alias::MutexOf;
 use std::pin::Pin;
@@ -377,8 +375,9 @@ fn start_request<M: StateMachine, RT: AsyncRuntime>(
         }
         Request::Vote { pre, vote, last, transfer } => {
             check_own_vote(peer, &vote)?;
-            let mut request = VoteRequest::new(vote.into(), last.map(Into::into));
-            request.leadership_transfer = transfer;
+            let vote = Vote::from(vote);
+            let mut request = VoteRequest::new(vote, last.map(Into::into));
+            request.leadership_transfer_from = transfer.then(|| transferring_vote(member, vote));
             later(handle_vote(member, pre, request))
         }
         Request::Transfer { from, to, last } => {
@@ -525,17 +524,21 @@ fn append_now<M: StateMachine, RT: AsyncRuntime>(
         let _task = Cfg::<RT>::spawn(async move { raft.append_entries(request).await.is_ok() });
         return ready_response(Response::Appended);
     }
-    later(async move {
-        match member.raft.append_entries(request).await {
-            Ok(AppendEntriesResponse::Success) => Response::Appended,
-            Ok(AppendEntriesResponse::PartialSuccess(_)) => {
-                Response::Unable("the entries were only partially appended".into())
-            }
-            Ok(AppendEntriesResponse::Conflict) => Response::Conflict,
-            Ok(AppendEntriesResponse::HigherVote(vote)) => Response::HigherVote((&vote).into()),
-            Err(error) => Response::Unable(error.to_string()),
-        }
-    })
+    let last = request.last_log_id();
+    later(async move { append_response(member.raft.append_entries(request).await, last) })
+}
+
+/// The vote of the leader that has asked `candidate` to take over. Raft ignores its leader's lease
+/// only if this equals its own vote, so a delayed transfer cannot depose a later leader.
+///
+/// The request does not name that leader, but its successor runs in the very next term. Two leaders
+/// of one term are not told apart. That costs one election at most, because no read relies on a lease.
+fn transferring_vote<M: StateMachine, RT: AsyncRuntime>(
+    member: &RunningMember<M, RT>,
+    candidate: Vote,
+) -> Vote {
+    let followed = member.raft.server_metrics().borrow_watched().vote.leader_id.node_id;
+    Vote::new_committed(candidate.leader_id.term.saturating_sub(1), followed)
 }
 
 async fn handle_vote<M: StateMachine, RT: AsyncRuntime>(

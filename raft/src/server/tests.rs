@@ -13,18 +13,14 @@ use crate::peer::codec::{
 };
 use crate::peer::limits::{CHUNK_BYTES, CLUSTER, Capabilities};
 use crate::peer::link::{CallError, Dial, Link};
-use crate::peer::network::Peer;
 use crate::transport::{NoTransport, Pipe};
 use crate::types::{Cfg, Entry, LeaderId, LogId, Payload, Vote};
 use bytes::Bytes;
 use cvlan_base::id::Epoch;
 use cvlan_base::machine::SystemFact;
 use cvlan_testkit::{TEST_TIMEOUT, until_true};
-use futures_util::StreamExt;
 use openraft::async_runtime::{MpscReceiver, MpscSender};
 use openraft::base::BoxFuture;
-use openraft::network::{RPCOption, v2::RaftNetworkV2};
-use openraft::raft::AppendEntriesRequest;
 use openraft::type_config::TypeConfigExt;
 use openraft_rt_tokio::TokioRuntime as Rt;
 use std::io;
@@ -115,9 +111,13 @@ fn connect(member: &Member<Counter, Rt>) -> Pipe<Rt> {
 }
 
 fn connect_as(member: &Member<Counter, Rt>, votes: bool) -> Pipe<Rt> {
+    accept(member, 9, votes)
+}
+
+fn accept(member: &Member<Counter, Rt>, from: u64, votes: bool) -> Pipe<Rt> {
     let (ours, theirs) = pipes();
     let member = member.clone();
-    tokio::spawn(async move { member.accept(Some(9), votes, theirs).await });
+    tokio::spawn(async move { member.accept(Some(from), votes, theirs).await });
     ours
 }
 
@@ -480,6 +480,88 @@ async fn unauthorized_request_is_rejected_without_effect() {
     member.shutdown().await;
 }
 
+/// Sends a request, and returns its response.
+async fn call(pipe: &mut Pipe<Rt>, id: u64, request: Request, body: &[u8]) -> Response {
+    pipe.tx.send(codec::frame(&Message::Request(id, request), body)).await.unwrap();
+    match next(pipe).await {
+        Some(Message::Response(answered, response)) if answered == id => response,
+        other => panic!("{other:?}"),
+    }
+}
+
+/// Opens a member that waits for a leader.
+async fn follower(dir: &TempDir) -> Member<Counter, Rt> {
+    let disk = Arc::new(InstantDisk(Handle::current(), FileDisk::open(dir.path()).unwrap()));
+    let options = Options { clock: clock(), initialize: false, ..Options::single(disk) };
+    Member::open(options, NoTransport).await.unwrap()
+}
+
+/// Sends one blank entry, as member 9 and the leader of `term`.
+async fn append_blank(member: &Member<Counter, Rt>, term: u64, prev: Option<LogId>) -> Response {
+    let vote = Vote::new_committed(term, 9);
+    let log_id = LogId { leader_id: vote.leader_id, index: prev.map_or(0, |id| id.index + 1) };
+    let body = put_entries(&[Entry { log_id, payload: Payload::Blank }]);
+    let prev = prev.as_ref().map(Into::into);
+    let request = Request::Append { vote: (&vote).into(), prev, commit: None };
+    call(&mut introduced(member).await, 1, request, &body).await
+}
+
+/// Connects to a member of any epoch.
+async fn introduced(member: &Member<Counter, Rt>) -> Pipe<Rt> {
+    let mut pipe = connect(member);
+    pipe.tx.send(codec::frame(&Message::Hello(hello()), &[EXTENSION_LEVEL])).await.unwrap();
+    assert!(matches!(next(&mut pipe).await, Some(Message::Hello(_))));
+    pipe
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_transfer_by_the_current_leader_overrides_its_lease() {
+    for (term, transfer, is_granted) in [(4, true, true), (4, false, false), (5, true, false)] {
+        let dir = tempfile::tempdir().unwrap();
+        let member = follower(&dir).await;
+        let mut leader = accept(&member, 8, true);
+        let hello = Message::Hello(Hello { from: 8, ..hello() });
+        leader.tx.send(codec::frame(&hello, &[EXTENSION_LEVEL])).await.unwrap();
+        next(&mut leader).await;
+        let vote = (&Vote::new_committed(3, 8)).into();
+        let heartbeat = Request::Append { vote, prev: None, commit: None };
+        assert_eq!(call(&mut leader, 1, heartbeat, &[]).await, Response::Appended);
+        until_true("it follows", || member.status().term == 3).await;
+
+        let vote = (&Vote::new(term, 9)).into();
+        let request = Request::Vote { pre: false, vote, last: None, transfer };
+        let response = call(&mut introduced(&member).await, 1, request, &[]).await;
+        let granted = matches!(response, Response::Vote { granted: true, .. });
+        assert_eq!(granted, is_granted, "term {term}, transfer {transfer}");
+        member.shutdown().await;
+    }
+}
+
+/// The member crashes after it has stored a snapshot, and before it has purged its log.
+#[tokio::test(start_paused = true)]
+async fn a_snapshot_replaces_a_shorter_log_of_a_later_term() {
+    let (source_dir, source) = member().await;
+    source.snapshot().await.unwrap();
+    let snapshot = log_id(source.status().term, source.status().applied_index);
+    source.shutdown().await;
+
+    let dir = tempfile::tempdir().unwrap();
+    let member = follower(&dir).await;
+    assert_eq!(append_blank(&member, 5, None).await, Response::Appended);
+    member.shutdown().await;
+    let snapshots = dir.path().join("snapshots");
+    std::fs::create_dir_all(&snapshots).unwrap();
+    for file in std::fs::read_dir(source_dir.path().join("snapshots")).unwrap().flatten() {
+        std::fs::copy(file.path(), snapshots.join(file.file_name())).unwrap();
+    }
+
+    let member = follower(&dir).await;
+    assert_eq!(member.status().purged_index, snapshot.index);
+    assert_eq!(append_blank(&member, 50, Some(snapshot)).await, Response::Appended);
+    assert_eq!(member.status().fatal, None);
+    member.shutdown().await;
+}
+
 /// Hands out one end of a connection. The test holds the other end.
 struct StubDialer(Mutex<Vec<Pipe<Rt>>>);
 
@@ -577,45 +659,6 @@ async fn pending_calls_fail_on_lost_connection_or_invalid_frame() {
         }
         assert_eq!(call.await.unwrap().map(|(response, _)| response), expected, "{what}");
     }
-}
-
-#[tokio::test(start_paused = true)]
-async fn append_response_does_not_acknowledge_later_append() {
-    let (ours, theirs) = pipes();
-    let (link, _) = link(vec![ours]);
-    let mut peer = Peer::<Counter, Rt>::with_link(link, Arc::new(NullDisk));
-    let vote = Vote { leader_id: LeaderId { term: 1, node_id: 9 }, committed: true };
-    let entry = |index| Entry { log_id: log_id(1, index), payload: Payload::Blank };
-    let request = |prev, entries| AppendEntriesRequest {
-        vote,
-        prev_log_id: Some(log_id(1, prev)),
-        entries,
-        leader_commit: None,
-    };
-    // The second request only carries the commit index.
-    let requests = [request(4, vec![entry(5)]), request(5, vec![]), request(5, vec![entry(6)])];
-    let input = futures_util::stream::iter(requests);
-    let option = RPCOption::new(TEST_TIMEOUT);
-    let sending = tokio::spawn(async move {
-        let responses = peer.stream_append(input, option).await.unwrap();
-        responses.map(|response| response.unwrap().unwrap()).collect::<Vec<_>>().await
-    });
-    let mut theirs = accept_hello(theirs).await;
-    for id in 1..=3 {
-        assert!(matches!(next(&mut theirs).await, Some(Message::Request(n, _)) if n == id));
-    }
-    for id in 1..=3 {
-        let response = codec::frame(&Message::Response(id, Response::Appended), &[]);
-        theirs.tx.send(response).await.unwrap();
-    }
-    assert_eq!(sending.await.unwrap(), [Some(log_id(1, 5)), Some(log_id(1, 6))]);
-}
-
-/// A disk that runs no jobs.
-struct NullDisk;
-
-impl Disk for NullDisk {
-    fn run(&self, _: Lane, _: Job) {}
 }
 
 fn log_id(term: u64, index: u64) -> LogId {

@@ -34,15 +34,15 @@ impl<RT: AsyncRuntime> Log<RT> {
         }
         on_disk::<RT, _>(self.0.disk(), Lane::Read, move |files| plan.read(files, bytes)).await?
     }
+}
 
-    /// Waits until a record is durable.
-    async fn wait_durable(&self, push: impl FnOnce(OnDurable) -> io::Result<()>) -> io::Result<()> {
-        let (tx, rx) = Cfg::<RT>::oneshot();
-        push(Box::new(move |result| {
-            let _ = tx.send(result);
-        }))?;
-        rx.await.map_err(|_| io::Error::other("the disk is closed"))?
-    }
+/// Waits until a record is durable.
+pub(crate) async fn await_durable<RT: AsyncRuntime>(
+    write: impl FnOnce(OnDurable) -> io::Result<()>,
+) -> io::Result<()> {
+    let (tx, rx) = Cfg::<RT>::oneshot();
+    write(Box::new(move |result| drop(tx.send(result))))?;
+    rx.await.map_err(|_| io::Error::other("the disk is closed"))?
 }
 
 impl<RT: AsyncRuntime> RaftLogReader<Cfg<RT>> for Log<RT> {
@@ -106,7 +106,7 @@ impl<RT: AsyncRuntime> RaftLogStorage<Cfg<RT>> for Log<RT> {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
-        self.wait_durable(|done| self.0.vote(vote, done)).await
+        await_durable::<RT>(|done| self.0.vote(vote, done)).await
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
@@ -127,11 +127,11 @@ impl<RT: AsyncRuntime> RaftLogStorage<Cfg<RT>> for Log<RT> {
     }
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> Result<(), io::Error> {
-        self.wait_durable(|done| self.0.truncate(last, done)).await
+        await_durable::<RT>(|done| self.0.truncate(last, done)).await
     }
 
     async fn purge(&mut self, upto: LogId) -> Result<(), io::Error> {
-        self.wait_durable(|done| self.0.purge(upto, done)).await
+        await_durable::<RT>(|done| self.0.purge(upto, done)).await
     }
 }
 

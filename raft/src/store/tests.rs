@@ -515,7 +515,7 @@ fn event_lookup_ignores_truncated_entries() {
     };
     let disk = Memory::new(BTreeMap::new(), u64::MAX);
     let wal = open_log(&disk);
-    let append = |term: u64, index: u64, payload: EntryPayload<_, _, _>| {
+    let append = |term: u64, index: u64, payload: EntryPayload<_, _>| {
         wal.append([Entry { log_id: id(term, index), payload }], Box::new(|_| {})).unwrap();
         while disk.pump() {}
     };

@@ -18,7 +18,7 @@
 use super::udp_relay::RelayOffer;
 use crate::id::{CvlanId, NodeId};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use hmac::{Hmac, Mac};
+use hmac::{Hmac, KeyInit, Mac};
 use sha2::{Digest, Sha256};
 
 /// The URL path on the agent listener.
@@ -387,7 +387,7 @@ fn proof_mac(shared: &[u8; 32], node: NodeId, challenge: &Key) -> Hmac<Sha256> {
         // 32 bytes are always a valid HKDF-SHA256 output length.
         let _ = hkdf::Hkdf::<Sha256>::new(None, shared).expand(LABEL, half);
     }
-    let mut mac = <Hmac<Sha256> as Mac>::new(&key.into());
+    let mut mac = Hmac::<Sha256>::new(&key.into());
     for part in [LABEL, node.0.as_bytes(), challenge] {
         mac.update(part);
     }

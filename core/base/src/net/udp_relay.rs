@@ -20,7 +20,7 @@ use crate::id::NodeId;
 use crate::name::clean_pasted_secret;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64URL;
-use hmac::{Hmac, Mac};
+use hmac::{Hmac, KeyInit, Mac};
 use sha2::Sha256;
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
@@ -126,7 +126,7 @@ pub enum Refusal {
 fn hmac(key: &[u8], parts: &[&[u8]]) -> Hmac<Sha256> {
     let mut block = [0; 64];
     block.iter_mut().zip(key).for_each(|(padded, byte)| *padded = *byte);
-    let mut mac = <Hmac<Sha256> as Mac>::new(&block.into());
+    let mut mac = Hmac::<Sha256>::new(&block.into());
     parts.iter().for_each(|part| mac.update(part));
     mac
 }

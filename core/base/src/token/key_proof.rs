@@ -1,6 +1,6 @@
 //! Proof of possession of a WireGuard private key, based on the controllers' challenge key.
 
-use hmac::{Hmac, Mac};
+use hmac::{Hmac, KeyInit, Mac};
 use sha2::Sha256;
 
 /// HMAC-SHA256 under HKDF-SHA256(X25519 shared secret), over `label` and the parts after it (RFC
@@ -12,7 +12,7 @@ pub(crate) fn mac(label: &[u8], shared: &[u8; 32], parts: &[&[u8]]) -> Hmac<Sha2
         // 32 bytes are always a valid HKDF-SHA256 output length.
         let _ = hkdf::Hkdf::<Sha256>::new(None, shared).expand(label, half);
     }
-    let mut mac = <Hmac<Sha256> as Mac>::new(&key.into());
+    let mut mac = Hmac::<Sha256>::new(&key.into());
     mac.update(label);
     parts.iter().for_each(|part| mac.update(part));
     mac

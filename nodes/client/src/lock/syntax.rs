@@ -55,7 +55,7 @@ pub struct PeerLine {
 
 impl LockFile {
     pub fn parse(bytes: &[u8]) -> Result<Self> {
-        let mut file = Self { sha256: format!("{:x}", Sha256::digest(bytes)), ..Self::default() };
+        let mut file = Self { sha256: hex::encode(Sha256::digest(bytes)), ..Self::default() };
         let text = cvlan_link::text::decode(bytes).replace("\r\n", "\n");
         for (line, number) in text.split(['\n', '\r']).zip(1..) {
             file.add_line(line).with_context(|| format!("line {number}"))?;

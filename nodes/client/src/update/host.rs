@@ -457,10 +457,10 @@ fn ignores_lock(label: &str) -> bool {
 }
 
 fn hash_file(path: &Path) -> Result<String> {
-    let mut hasher = Sha256::new();
+    let mut hasher = digest_io::IoWrapper(Sha256::new());
     let hashed = File::open(path).and_then(|mut file| io::copy(&mut file, &mut hasher));
     hashed.with_context(|| path.display().to_string())?;
-    Ok(format!("{:x}", hasher.finalize()))
+    Ok(hex::encode(hasher.0.finalize()))
 }
 
 /// Replaces `path` with a new file, so it inherits neither the source's mode nor that of an earlier file.

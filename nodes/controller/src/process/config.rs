@@ -369,8 +369,10 @@ impl Settings {
         if text.trim().is_empty() {
             return Ok(Self::default());
         }
+        // Templates often quote every value.
+        let options = serde_saphyr::options! { coerce_quoted_scalars: true };
         // The snippet quotes neighbouring lines, which may hold secrets.
-        serde_saphyr::from_str(text).map_err(|e| ConfigError::Yaml {
+        serde_saphyr::from_str_with_options(text, options).map_err(|e| ConfigError::Yaml {
             file,
             detail: yaml_detail(&e.without_snippet().to_string()),
         })
@@ -859,6 +861,11 @@ mod tests {
             let options = environment.clone().or(file(yaml).unwrap()).options().unwrap();
             assert_eq!(options.backup.unwrap().dir, Path::new(expected));
         }
+    }
+
+    #[test]
+    fn a_template_may_quote_a_number() {
+        assert_eq!(file("history-days: \"30\"").unwrap().history_days, Some(30));
     }
 
     fn yaml_dir() -> Option<PathBuf> {

@@ -12,10 +12,10 @@ use crate::setup::saved_settings::{self, SavedSettings};
 use crate::setup::service::{ca_pin, start_unit};
 use crate::setup::settings::{BACKUPS, JOIN_TOKENS, RECIPIENT, ServiceSettings};
 use crate::setup::vrouter::{self, LocalVRouter};
-use age::x25519::{Identity, Recipient};
+use age::x25519::Identity;
 use anyhow::{Context, ensure};
 use cvlan_admin::service::delivery::backup_dir::bundle::{
-    BackupRecipient, BundleAuthor, SecretBundle,
+    BackupRecipient, BundleAuthor, Recipient, SecretBundle,
 };
 use cvlan_admin::service::delivery::backup_dir::layout::{
     BackupWriter, MARKER, list_names, parse_full,

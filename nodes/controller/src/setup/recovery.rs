@@ -1,7 +1,7 @@
 //! Gives the service a recovery key: during `setup`, or later with `cvlan-api recovery-key`.
 
 use crate::env_file::{EnvFile, set_variable};
-use crate::recovery_key::read_or_create;
+use crate::recovery_key::{generate, read_or_create};
 use crate::service_user::SETTINGS;
 use crate::setup::host_bundle::{has_secret, store_secret};
 use crate::setup::program::{UNIT, can_manage_services, systemctl};
@@ -25,7 +25,7 @@ pub fn create_key(is_attended: bool) -> anyhow::Result<String> {
     if !is_attended || Path::new(KEY_FILE).exists() {
         return adopt_key(&read_or_create(Path::new(KEY_FILE))?);
     }
-    let key = Identity::generate();
+    let key = generate();
     writeln!(
         std::io::stderr(),
         "A restore needs this recovery key. It is shown only once, so save it in your password manager:\n\n  {}\n",

@@ -134,7 +134,7 @@ fn drop_loader_variables(path: &Path, content: &[u8]) -> Vec<u8> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use age::x25519::Identity;
+    use crate::recovery_key::generate;
     use cvlan_admin::service::delivery::backup_dir::bundle::BundleAuthor::Root;
 
     #[test]
@@ -162,8 +162,8 @@ mod tests {
 
     #[test]
     fn a_restore_authenticates_only_unchanged_files_of_its_key() {
-        let key = Identity::generate();
-        let other = Identity::generate();
+        let key = generate();
+        let other = generate();
         for (writer, content, wanted) in
             [(&key, "A=1", true), (&key, "A=2", false), (&other, "A=1", false)]
         {

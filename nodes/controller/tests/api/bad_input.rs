@@ -639,7 +639,8 @@ async fn legacy_token_without_revision_is_valid_until_a_password_change() {
     let mut claims: serde_json::Map<String, Value> = serde_json::from_slice(&claims).unwrap();
     let ask = async |claims: &serde_json::Map<String, Value>| {
         let token =
-            jsonwebtoken::encode(&header, claims, &EncodingKey::from_secret(&secret)).unwrap();
+            jsonwebtoken::encode(&header, claims, &EncodingKey::from_secret(&secret).unwrap())
+                .unwrap();
         Session { token, ..admin.clone() }.get("/me").await
     };
     ask(&claims).await.expect(200);

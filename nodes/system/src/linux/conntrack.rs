@@ -5,10 +5,10 @@ use super::raw_netlink::{
 };
 use crate::tcp_sockets::TcpEnds;
 use netlink_packet_core::NLM_F_DUMP;
-use netlink_sys::protocols::NETLINK_NETFILTER;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
+const NETLINK_NETFILTER: i32 = 12;
 /// `IPCTNL_MSG_CT_GET` and `IPCTNL_MSG_CT_DELETE` of `NFNL_SUBSYS_CTNETLINK`.
 const CT_GET: u16 = 0x101;
 const CT_DELETE: u16 = 0x102;

@@ -18,9 +18,9 @@ use netlink_packet_route::link::{
     AfSpecInet6, AfSpecUnspec, In6AddrGenMode, LinkAttribute, LinkMessage,
 };
 use netlink_packet_route::tc::{
-    TcAction, TcActionAttribute, TcActionMirror, TcActionMirrorOption, TcActionOption,
-    TcActionType, TcAttribute, TcFilterU32, TcFilterU32Option, TcHandle, TcMessage, TcMirror,
-    TcMirrorActionType, TcOption, TcU32Key, TcU32Selector, TcU32SelectorFlags,
+    TcAction, TcActionAttribute, TcActionGeneric, TcActionMirror, TcActionMirrorOption,
+    TcActionOption, TcActionType, TcAttribute, TcFilterU32, TcFilterU32Option, TcHandle, TcMessage,
+    TcMirror, TcMirrorActionType, TcOption, TcU32Key, TcU32Selector, TcU32SelectorFlags,
 };
 use rustix::net::netdevice::name_to_index;
 use rustix::net::{AddressFamily, SocketType, socket};
@@ -31,7 +31,7 @@ use tun_rs::{DeviceBuilder, Layer};
 /// The filters' priority. An operator's filters with an automatic one (49,152 and below) come first.
 const PRIORITY: u32 = 53_053;
 const ETH_P_ALL: u16 = 3;
-const CLSACT: TcHandle = TcHandle { major: 0xffff, minor: 0 };
+const CLSACT: TcHandle = TcHandle::new(0xffff, 0);
 const PACKET_BYTES_MAX: usize = 1 << 16;
 
 /// The offset, mask and value of a 32-bit word of a packet.
@@ -113,13 +113,12 @@ impl QueryDevice {
         let mut qdisc = TcMessage::with_index(tunnel);
         (qdisc.header.handle, qdisc.header.parent) = (CLSACT, TcHandle::CLSACT);
         qdisc.attributes.push(TcAttribute::Kind("clsact".to_owned()));
-        netlink.change(Message::NewQueueDiscipline(qdisc), NLM_F_CREATE)?;
+        netlink.change(Message::NewQdisc(qdisc), NLM_F_CREATE)?;
         for (node, keys) in [(1, IPV4_QUERY), (2, IPV6_QUERY)] {
             let mut filter = filter_message(tunnel);
             filter.header.handle.minor = node;
             filter.attributes = redirect_attributes(keys, self.index);
-            let added =
-                netlink.change(Message::NewTrafficFilter(filter), NLM_F_CREATE | NLM_F_EXCL);
+            let added = netlink.change(Message::NewFilter(filter), NLM_F_CREATE | NLM_F_EXCL);
             // The u32 classifier reports an existing node as ENOSPC.
             ignore_error(added, ErrorKind::StorageFull)?;
         }
@@ -136,7 +135,7 @@ impl Drop for QueryDevice {
 
 /// Returns a tunnel's queries to its own queue. The qdisc stays, because an operator may have added filters to it.
 fn remove_filters(netlink: &Netlink, tunnel: i32) {
-    let _ = netlink.change(Message::DelTrafficFilter(filter_message(tunnel)), 0);
+    let _ = netlink.change(Message::DelFilter(filter_message(tunnel)), 0);
 }
 
 fn index_of(ifname: &str) -> io::Result<i32> {
@@ -160,7 +159,7 @@ fn no_link_local_message(device: u32) -> LinkMessage {
 /// Identifies all egress filters of [`PRIORITY`].
 fn filter_message(device: i32) -> TcMessage {
     let mut message = TcMessage::with_index(device);
-    message.header.parent = TcHandle { minor: TcHandle::MIN_EGRESS, ..CLSACT };
+    message.header.parent = TcHandle::new(CLSACT.major, TcHandle::MIN_EGRESS);
     message.header.info = PRIORITY << 16 | u32::from(ETH_P_ALL.to_be());
     message
 }
@@ -171,17 +170,16 @@ fn redirect_attributes(keys: &[Key], target: u32) -> Vec<TcAttribute> {
     selector.flags = TcU32SelectorFlags::Terminal;
     for (offset, mask, value) in keys {
         let mut key = TcU32Key::default();
-        (key.off, key.mask, key.val) = (*offset, mask.to_be(), value.to_be());
+        (key.off, key.mask, key.val) = (*offset, *mask, *value);
         selector.keys.push(key);
-        selector.nkeys += 1;
     }
-    let mut mirror = TcMirror::default();
-    mirror.generic.action = TcActionType::Stolen;
-    (mirror.eaction, mirror.ifindex) = (TcMirrorActionType::EgressRedir, target);
+    let mut generic = TcActionGeneric::default();
+    generic.action = TcActionType::Stolen;
+    let mirror = TcMirror::new(generic, TcMirrorActionType::EgressRedir, target);
     let mut action = TcAction::default();
     action.attributes = vec![
         TcActionAttribute::Kind(TcActionMirror::KIND.to_owned()),
-        TcActionAttribute::Options(vec![TcActionOption::Mirror(TcActionMirrorOption::Parms(
+        TcActionAttribute::Options(vec![TcActionOption::Mirror(TcActionMirrorOption::Params(
             mirror,
         ))]),
     ];

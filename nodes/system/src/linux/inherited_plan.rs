@@ -20,7 +20,7 @@ pub(super) fn read(netlink: &Netlink, device: u32) -> io::Result<RoutingPlan> {
             continue;
         };
         let is_own = |attribute: &AddressAttribute| match attribute {
-            AddressAttribute::Flags(flags) => flags.contains(AddressFlags::Noprefixroute),
+            AddressAttribute::Flags(flags) => flags.contains(AddressFlags::NoPrefixRoute),
             _ => false,
         };
         match found.attributes.iter().any(is_own) {

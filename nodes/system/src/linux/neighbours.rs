@@ -112,7 +112,7 @@ fn start_resolution(netlink: &Netlink, index: u32, host: IpAddr) {
 
 /// A static entry belongs to the administrator or to a routing daemon, and does not age.
 fn is_static(entry: &NeighbourMessage) -> bool {
-    [NeighbourState::Permanent, NeighbourState::Noarp].contains(&entry.header.state)
+    [NeighbourState::Permanent, NeighbourState::NoArp].contains(&entry.header.state)
 }
 
 fn is_older(entry: &NeighbourMessage, age_max: Duration) -> bool {
@@ -122,7 +122,7 @@ fn is_older(entry: &NeighbourMessage, age_max: Duration) -> bool {
 
 /// The kernel reports the address only for a valid entry.
 fn mac_text(attribute: &NeighbourAttribute) -> Option<String> {
-    let NeighbourAttribute::LinkLocalAddress(bytes) = attribute else { return None };
+    let NeighbourAttribute::LinkLayerAddress(bytes) = attribute else { return None };
     let is_set = bytes.iter().any(|byte| *byte != 0);
     is_set.then(|| Vec::from_iter(bytes.iter().map(|byte| format!("{byte:02x}"))).join(":"))
 }

@@ -1,12 +1,13 @@
 //! Changes addresses, routes and rules through rtnetlink(7). Each call blocks until the kernel
 //! responds, which takes microseconds.
 
+use super::raw_netlink::{FINAL_TYPES, field};
 use crate::dns_capture::QuerySource;
 use crate::routing::RouteTarget;
 use ipnet::IpNet;
 use netlink_packet_core::{
-    NLM_F_ACK, NLM_F_CREATE, NLM_F_DUMP, NLM_F_EXCL, NLM_F_REQUEST, NLMSG_DONE, NLMSG_ERROR,
-    NetlinkHeader, NetlinkMessage, NetlinkPayload,
+    Emitable, NLM_F_ACK, NLM_F_CREATE, NLM_F_DUMP, NLM_F_EXCL, NLM_F_REQUEST, NetlinkHeader,
+    NetlinkMessage, NetlinkPayload,
 };
 use netlink_packet_route::address::{AddressAttribute, AddressFlags, AddressMessage};
 use netlink_packet_route::link::{LinkFlags, LinkMessage};
@@ -17,7 +18,6 @@ use netlink_packet_route::rule::{
     RuleAction, RuleAttribute, RuleFlags, RuleMessage, RulePortRange,
 };
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage as Message};
-use netlink_sys::protocols::NETLINK_ROUTE;
 use netlink_sys::{Socket, SocketAddr};
 use rustix::net::netdevice::index_to_name;
 use rustix::net::{SocketType, socket};
@@ -25,6 +25,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
+const NETLINK_ROUTE: i32 = 0;
 /// The kernel's built-in routing tables.
 pub(crate) const DEFAULT: u32 = 253;
 pub(crate) const MAIN: u32 = 254;
@@ -32,7 +33,7 @@ pub(crate) const LOCAL: u32 = 255;
 /// IP protocol numbers.
 const TCP: i32 = 6;
 const UDP: i32 = 17;
-const DNS_PORT: RulePortRange = RulePortRange { start: 53, end: 53 };
+const DNS_PORT: RulePortRange = RulePortRange::new(53, 53);
 /// The bits that the tunnel's own marks have in common. A packet with one of them is not captured.
 const DNS_MARK_MASK: u32 = 0x1074;
 /// The input interface of packets from local programs.
@@ -119,11 +120,11 @@ pub fn source_to(to: IpAddr, mark: u32) -> io::Result<Option<IpAddr>> {
 
 impl Netlink {
     pub fn open() -> io::Result<Self> {
-        let mut socket = Socket::new(NETLINK_ROUTE)?;
+        let socket = Socket::new(NETLINK_ROUTE)?;
         socket.bind_auto()?;
         socket.connect(&SocketAddr::new(0, 0))?;
         // An old kernel ignores the filter and dumps all tables.
-        let _ = socket.set_netlink_get_strict_chk(true);
+        let _ = socket.set_netlink_strict_chk(true);
         Ok(Self(socket))
     }
 
@@ -185,7 +186,7 @@ impl Netlink {
         let mut message = route_message(device, route);
         // Match any scope and protocol.
         (message.header.scope, message.header.protocol) =
-            (RouteScope::NoWhere, RouteProtocol::Unspec);
+            (RouteScope::Nowhere, RouteProtocol::Unspec);
         match self.change(Message::DelRoute(message), 0) {
             // ESRCH
             Err(error) if error.raw_os_error() == Some(3) => Ok(()),
@@ -342,12 +343,10 @@ impl Netlink {
     }
 
     fn send(&self, message: Message, flags: u16) -> io::Result<()> {
-        let mut header = NetlinkHeader::default();
-        header.flags = NLM_F_REQUEST | flags;
-        let mut message = NetlinkMessage::new(header, NetlinkPayload::from(message));
-        message.finalize();
-        let mut bytes = vec![0; message.buffer_len()];
-        message.serialize(&mut bytes);
+        let header = NetlinkHeader::new(NLM_F_REQUEST | flags, 0, 0);
+        let message = NetlinkMessage::new(header, NetlinkPayload::InnerMessage(message));
+        let mut bytes = Vec::new();
+        message.emit(&mut bytes).map_err(io::Error::other)?;
         self.0.send(&bytes, 0).map(drop)
     }
 
@@ -375,14 +374,8 @@ impl Netlink {
             while let Some(length) = rest.first_chunk().map(|head| u32::from_ne_bytes(*head)) {
                 match NetlinkMessage::<Message>::deserialize(rest).map(|message| message.payload) {
                     Ok(NetlinkPayload::InnerMessage(response)) => visit(response),
-                    Ok(NetlinkPayload::Done(done)) if done.code == 0 => return Ok(()),
-                    Ok(NetlinkPayload::Done(done)) => {
-                        return Err(io::Error::from_raw_os_error(done.code.saturating_abs()));
-                    }
-                    Ok(NetlinkPayload::Error(error)) => match error.code {
-                        Some(_) => return Err(error.to_io()),
-                        None => return Ok(()),
-                    },
+                    Ok(NetlinkPayload::Done(done)) => return check_code(done.code.unwrap_or(0)),
+                    Ok(NetlinkPayload::Error(error)) => return check_code(error.code),
                     // No further message follows.
                     Err(error) if is_last(rest) => return Err(io::Error::other(error.to_string())),
                     // A newer kernel sent a message that this version does not know.
@@ -404,8 +397,12 @@ pub(super) fn output_interface(attribute: &RouteAttribute) -> Option<u32> {
 }
 
 fn is_last(message: &[u8]) -> bool {
-    let kind = message.get(4..6).and_then(|kind| kind.first_chunk());
-    kind.is_some_and(|kind| matches!(u16::from_ne_bytes(*kind), NLMSG_ERROR | NLMSG_DONE))
+    field(message, 4).is_some_and(|kind| FINAL_TYPES.contains(&u16::from_ne_bytes(kind)))
+}
+
+/// The kernel reports an error as its negative number.
+fn check_code(code: i32) -> io::Result<()> {
+    if code == 0 { Ok(()) } else { Err(io::Error::from_raw_os_error(code.saturating_abs())) }
 }
 
 /// Treats an error of this kind as success.
@@ -429,7 +426,7 @@ fn address_message(device: u32, address: &IpNet) -> AddressMessage {
     message.attributes = vec![
         AddressAttribute::Local(address.addr()),
         AddressAttribute::Address(address.addr()),
-        AddressAttribute::Flags(AddressFlags::Noprefixroute),
+        AddressAttribute::Flags(AddressFlags::NoPrefixRoute),
     ];
     message
 }
@@ -525,7 +522,7 @@ fn dns_rule_read(rule: &RuleMessage, ipv6: bool) -> Option<Rule> {
         match attribute {
             RuleAttribute::Table(id) => table = Some(*id),
             RuleAttribute::Priority(number) => priority = Some(*number),
-            RuleAttribute::Iifname(name) if name != LOOPBACK => interface = Some(name.clone()),
+            RuleAttribute::IifName(name) if name != LOOPBACK => interface = Some(name.clone()),
             RuleAttribute::Source(source) => address = *source,
             RuleAttribute::SourcePortRange(range) => port = Some(range.start),
             _ => {}
@@ -548,7 +545,7 @@ fn rule_message(rule: &Rule, ipv6: bool) -> RuleMessage {
     ];
     match &rule.selector {
         RuleSelector::InputInterface(device) => {
-            message.attributes.push(RuleAttribute::Iifname(device.clone()))
+            message.attributes.push(RuleAttribute::IifName(device.clone()))
         }
         RuleSelector::Source(address) => {
             message.header.src_len = IpNet::from(*address).prefix_len();
@@ -586,21 +583,21 @@ fn rule_message(rule: &Rule, ipv6: bool) -> RuleMessage {
         }
         RuleSelector::ReversePath(port) | RuleSelector::LocalReversePath(port) => {
             if matches!(rule.selector, RuleSelector::LocalReversePath(_)) {
-                message.attributes.push(RuleAttribute::Iifname(LOOPBACK.to_owned()));
+                message.attributes.push(RuleAttribute::IifName(LOOPBACK.to_owned()));
             }
             message.attributes.push(RuleAttribute::FwMark(0));
             message.attributes.push(RuleAttribute::FwMask(u32::MAX));
             message.attributes.push(RuleAttribute::IpProtocol(UDP.into()));
-            let range = RulePortRange { start: *port, end: *port };
+            let range = RulePortRange::new(*port, *port);
             message.attributes.push(RuleAttribute::SourcePortRange(range));
         }
         RuleSelector::OpenTcp(prefix) => {
             message.header.dst_len = prefix.prefix_len();
             message.attributes.extend([
                 RuleAttribute::Destination(prefix.network()),
-                RuleAttribute::Iifname(LOOPBACK.to_owned()),
+                RuleAttribute::IifName(LOOPBACK.to_owned()),
                 RuleAttribute::IpProtocol(TCP.into()),
-                RuleAttribute::SourcePortRange(RulePortRange { start: 1, end: u16::MAX - 1 }),
+                RuleAttribute::SourcePortRange(RulePortRange::new(1, u16::MAX - 1)),
                 // The mask hides the value. See `reply_rules::allow_blocked_replies`.
                 RuleAttribute::FwMark(1),
                 RuleAttribute::FwMask(!1),
@@ -618,11 +615,11 @@ fn rule_message(rule: &Rule, ipv6: bool) -> RuleMessage {
             // A source address identifies local programs too. It is preferred, because the kernel's reverse-path
             // check reads no ports for rules with `iif lo`.
             let any_source = (network.prefix_len() == 0).then(|| LOOPBACK.to_owned());
-            message.attributes.extend(interface.clone().or(any_source).map(RuleAttribute::Iifname));
+            message.attributes.extend(interface.clone().or(any_source).map(RuleAttribute::IifName));
             if network.prefix_len() > 0 {
                 message.attributes.push(RuleAttribute::Source(network.network()));
             }
-            let range = port.map(|port| RulePortRange { start: port, end: port });
+            let range = port.map(|port| RulePortRange::new(port, port));
             message.attributes.extend(range.map(RuleAttribute::SourcePortRange));
         }
     }

@@ -46,10 +46,10 @@ fn selected_table(rule: &RuleMessage, ifname: &str, ranges: &[IpNet]) -> Option<
     for attribute in &rule.attributes {
         match attribute {
             RuleAttribute::Table(id) => table = Some(*id),
-            RuleAttribute::Protocol(RouteProtocol::Kernel) | RuleAttribute::Oifname(_) => {
+            RuleAttribute::Protocol(RouteProtocol::Kernel) | RuleAttribute::OifName(_) => {
                 return None;
             }
-            RuleAttribute::Iifname(name) if name != ifname => return None,
+            RuleAttribute::IifName(name) if name != ifname => return None,
             RuleAttribute::Source(address) => {
                 let sources = IpNet::new(*address, rule.header.src_len).ok()?;
                 ranges.iter().find(|range| sources.contains(&range.trunc()))?;

@@ -1,6 +1,6 @@
 //! One request of a netlink(7) family for which we have no library. The kernel responds at once.
 
-use netlink_packet_core::{NLM_F_DUMP, NLM_F_REQUEST, NLMSG_DONE, NLMSG_ERROR};
+use netlink_packet_core::{NLM_F_DUMP, NLM_F_REQUEST};
 use netlink_sys::Socket;
 use std::io;
 use std::net::IpAddr;
@@ -8,11 +8,13 @@ use std::net::IpAddr;
 pub(super) const AF_INET: u8 = 2;
 pub(super) const AF_INET6: u8 = 10;
 pub(super) const IPPROTO_TCP: u8 = 6;
+/// `NLMSG_ERROR` and `NLMSG_DONE`: the types of the message that ends a response.
+pub(super) const FINAL_TYPES: [u16; 2] = [2, 3];
 /// `struct nlmsghdr`
 const HEADER_BYTES: usize = 16;
 
 pub(super) struct RawRequest<'a> {
-    pub protocol: isize,
+    pub protocol: i32,
     pub message_type: u16,
     pub flags: u16,
     pub payload: &'a [u8],
@@ -34,7 +36,7 @@ impl RawRequest<'_> {
             while !rest.is_empty() {
                 let (message_type, payload) =
                     take_message(&mut rest).ok_or(io::ErrorKind::InvalidData)?;
-                if [NLMSG_DONE, NLMSG_ERROR].contains(&message_type) {
+                if FINAL_TYPES.contains(&message_type) {
                     return match field(payload, 0).map_or(0, i32::from_ne_bytes) {
                         0.. => Ok(payloads),
                         code => Err(io::Error::from_raw_os_error(-code)),

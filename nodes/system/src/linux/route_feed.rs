@@ -8,7 +8,8 @@ use netlink_packet_core::{NetlinkMessage, NetlinkPayload};
 use netlink_packet_route::AddressFamily;
 use netlink_packet_route::RouteNetlinkMessage as Message;
 use netlink_packet_route::route::{
-    RouteAddress, RouteAttribute, RouteMessage, RouteProtocol, RouteType, RouteVia,
+    RouteAddress, RouteAttribute, RouteMessage, RouteNextHop, RouteNextHopAttribute, RouteProtocol,
+    RouteType, RouteVia,
 };
 use rustix::io::Errno;
 use rustix::net::netdevice::index_to_name;
@@ -88,7 +89,8 @@ impl RouteFeed {
             return Vec::new();
         }
         let interface = route.attributes.iter().find_map(output_interface);
-        let mut hops = vec![(interface.unwrap_or(LOOPBACK_INDEX), &route.attributes)];
+        let gateway = route.attributes.iter().find_map(next_hop);
+        let mut hops = vec![(interface.unwrap_or(LOOPBACK_INDEX), gateway)];
         // The kernel omits the destination of a default route.
         let mut prefix = match route.header.address_family {
             AddressFamily::Inet6 => Ipv6Net::default().into(),
@@ -107,18 +109,17 @@ impl RouteFeed {
                         ip(address).and_then(|it| IpNet::new(it, length).ok()).unwrap_or(prefix);
                 }
                 RouteAttribute::MultiPath(all) => {
-                    hops = all.iter().map(|it| (it.interface_index, &it.attributes)).collect();
+                    hops = all.iter().map(|it| (it.interface_index, multipath_hop(it))).collect();
                 }
                 _ => {}
             }
         }
-        let routes = hops.into_iter().filter_map(|(index, attributes)| {
+        let routes = hops.into_iter().filter_map(|(index, next_hop)| {
             let is_tunneled = (*self.tunnels.entry(index).or_insert_with(|| {
                 // An unknown interface counts as a tunnel, which closes the most.
                 let Ok(name) = index_to_name(&self.notifications, index) else { return Some(true) };
                 (name != self.ifname).then(|| is_tunnel(&name))
             }))?;
-            let next_hop = attributes.iter().find_map(next_hop);
             let is_on_link = next_hop.is_none() && index != LOOPBACK_INDEX;
             Some(FeedRoute {
                 prefix,
@@ -140,6 +141,14 @@ fn next_hop(attribute: &RouteAttribute) -> Option<IpAddr> {
         RouteAttribute::Via(RouteVia::Inet6(address)) => Some((*address).into()),
         _ => None,
     }
+}
+
+fn multipath_hop(hop: &RouteNextHop) -> Option<IpAddr> {
+    hop.attributes.iter().find_map(|attribute| match attribute {
+        RouteNextHopAttribute::Gateway(address) => ip(address),
+        RouteNextHopAttribute::Via(RouteVia::Inet6(address)) => Some((*address).into()),
+        _ => None,
+    })
 }
 
 fn ip(address: &RouteAddress) -> Option<IpAddr> {

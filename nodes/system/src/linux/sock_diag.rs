@@ -6,11 +6,11 @@ use super::raw_netlink::{
 };
 use crate::tcp_sockets::{TcpEnds, TcpListenerEntry};
 use netlink_packet_core::NLM_F_DUMP;
-use netlink_sys::protocols::NETLINK_SOCK_DIAG;
 use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+const NETLINK_SOCK_DIAG: i32 = 4;
 const SOCK_DIAG_BY_FAMILY: u16 = 20;
 /// `net/tcp_states.h`
 pub(super) const TCP_ESTABLISHED: u8 = 1;

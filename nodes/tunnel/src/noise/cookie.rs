@@ -8,7 +8,7 @@ use blake2::digest::consts::U16;
 use blake2::digest::{KeyInit, Mac as _};
 use blake2::{Blake2s256, Blake2sMac, Digest};
 use chacha20poly1305::XChaCha20Poly1305;
-use chacha20poly1305::aead::AeadInPlace;
+use chacha20poly1305::aead::AeadInOut;
 use cvlan_base::net::udp_relay::Channel;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -82,7 +82,12 @@ impl CookieGenerator {
     ) -> Result<(), DropReason> {
         let mut cookie = *reply.encrypted_cookie;
         XChaCha20Poly1305::new(&self.cookie_key.into())
-            .decrypt_in_place_detached(reply.nonce.into(), mac1, &mut cookie, reply.tag.into())
+            .decrypt_inout_detached(
+                reply.nonce.into(),
+                mac1,
+                cookie.as_mut_slice().into(),
+                reply.tag.into(),
+            )
             .map_err(|_| DropReason::InvalidHandshake)?;
         self.cookie = Some((cookie, now_ms));
         Ok(())
@@ -121,7 +126,7 @@ impl CookieChecker {
         }
         let nonce: [u8; 24] = random()?;
         let tag = XChaCha20Poly1305::new(&self.cookie_key.into())
-            .encrypt_in_place_detached(&nonce.into(), macs.mac1, &mut cookie)
+            .encrypt_inout_detached(&nonce.into(), macs.mac1, cookie.as_mut_slice().into())
             .map_err(|_| DropReason::Internal)?;
         Ok(Some([&COOKIE_REPLY[..], &sender.to_le_bytes(), &nonce, &cookie, &tag].concat()))
     }

@@ -568,6 +568,7 @@ fn parse_yaml<T: DeserializeOwned>(name: &str, text: &str) -> Result<T, Failure>
     let options = serde_saphyr::options! {
         // `no` and `on` are valid names.
         strict_booleans: true,
+        coerce_quoted_scalars: true,
         budget: serde_saphyr::budget! {
             max_nodes: YAML_NODES_MAX,
             max_events: 2 * YAML_NODES_MAX,
@@ -669,6 +670,15 @@ tests: [{from: tag:ci, to: tag:db, port: postgres, expect: deny}]
         let again = PolicyFile::parse("p.json", &shown.to_string()).unwrap();
         assert_eq!(again.body_without_base(), file.body, "as the controller prints it");
         assert_eq!(again.body["base"], json!({"tenantId": "t", "revision": "7"}));
+    }
+
+    #[test]
+    fn a_template_may_quote_a_boolean() {
+        let rules = |value: &str| {
+            let text = format!("rules: [{{allow: all, from: any, to: any, disabled: {value}}}]");
+            PolicyFile::parse("p.yaml", &text).unwrap().body["rules"].clone()
+        };
+        assert_eq!(rules("\"true\""), rules("true"));
     }
 
     #[test]

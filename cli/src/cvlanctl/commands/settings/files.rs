@@ -230,6 +230,7 @@ fn parse_documents(Source { name, text }: &Source) -> Result<Vec<RawDocument>, F
         // `no`, `on` and `010` are valid names.
         strict_booleans: true,
         leading_zero_numbers_as_strings: true,
+        coerce_quoted_scalars: true,
         budget: serde_saphyr::budget! {
             max_nodes: YAML_NODES_MAX,
             max_events: 2 * YAML_NODES_MAX,
@@ -428,6 +429,15 @@ mod tests {
         assert_eq!(settings.groups["1e3"].was(), "0x10");
         let tags = Vec::from(settings.nodes["a/b"].tags.clone().unwrap());
         assert_eq!(tags, ["no", "010", "1e3", "true"]);
+    }
+
+    #[test]
+    fn a_template_may_quote_a_boolean() {
+        let policy = |value: &str| {
+            let rule = format!("{{allow: all, from: any, to: any, disabled: {value}}}");
+            parsed(&format!("policy: {{rules: [{rule}]}}")).unwrap()
+        };
+        assert_eq!(policy("'true'"), policy("true"));
     }
 
     #[test]

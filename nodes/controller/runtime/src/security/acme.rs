@@ -11,7 +11,7 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use cvlan_core::crypto::seal::ClusterKey;
 use p256::SecretKey;
-use p256::elliptic_curve::sec1::ToEncodedPoint;
+use p256::elliptic_curve::sec1::ToSec1Point;
 use p256::pkcs8::EncodePrivateKey;
 use parking_lot::Mutex;
 use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256};
@@ -280,7 +280,7 @@ impl AcmeAccount {
             SecretKey::from_slice(&cluster.mac(purpose::ACME_ACCOUNT, &[&[attempt]])).ok()
         })?;
         let key = secret.to_pkcs8_der().ok()?.as_bytes().to_vec();
-        let point = secret.public_key().to_encoded_point(false);
+        let point = secret.public_key().to_sec1_point(false);
         let (x, y) = (URL_SAFE_NO_PAD.encode(point.x()?), URL_SAFE_NO_PAD.encode(point.y()?));
         // Members in this order, without whitespace (RFC 7638, section 3).
         let jwk = format!(r#"{{"crv":"P-256","kty":"EC","x":"{x}","y":"{y}"}}"#);
@@ -322,6 +322,8 @@ mod tests {
         let key = |byte| ClusterKey::new("k", [byte; 32]);
         let (one, same) =
             (AcmeAccount::derive(&key(1)).unwrap(), AcmeAccount::derive(&key(1)).unwrap());
+        // Another key would be another account at the CA. OpenSSL has computed this thumbprint.
+        assert_eq!(one.thumbprint, "dw3Be2tF_p2gkchCwxn2gTbdhPL_7lXQ1MK2-V0k9Fg");
         assert_eq!(one.key_authorization("a-_9"), same.key_authorization("a-_9"));
         assert_ne!(
             one.key_authorization("a"),

@@ -1,7 +1,7 @@
 //! HMAC-SHA256 for `jsonwebtoken`. Sessions only use HS256, so the library's own providers, which
 //! bring RSA and three elliptic curves, are not compiled.
 
-use hmac::{Hmac, Mac};
+use hmac::{Hmac, KeyInit, Mac};
 use jsonwebtoken::crypto::{CryptoProvider, JwtSigner, JwtVerifier, KeyUtils};
 use jsonwebtoken::errors::{Error, ErrorKind};
 use jsonwebtoken::signature::{Error as SignatureError, Signer, Verifier};

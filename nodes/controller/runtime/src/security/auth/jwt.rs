@@ -113,8 +113,8 @@ impl Jwt {
         for key in &system.jwt_keys {
             let sealed = key.secret.clone().unwrap_or_default();
             let secret = cluster.open(purpose::JWT, &sealed).map_err(Problem::internal)?;
-            let (encode, decode) =
-                (EncodingKey::from_secret(&secret), DecodingKey::from_secret(&secret));
+            let encode = EncodingKey::from_secret(&secret).map_err(Problem::internal)?;
+            let decode = DecodingKey::from_secret(&secret).map_err(Problem::internal)?;
             opened.push(Key { kid: key.kid.clone(), encode, decode });
         }
         let opened = Arc::new(opened);

@@ -4,8 +4,7 @@
 use crate::base::problem::Problem;
 use crate::base::random::bytes;
 use crate::base::task::spawn_blocking;
-use argon2::password_hash::{PasswordHash, PasswordHasher, PasswordVerifier, SaltString};
-use argon2::{Algorithm, Argon2, Params, Version};
+use argon2::{Algorithm, Argon2, Params, PasswordHash, PasswordHasher, PasswordVerifier, Version};
 use http::StatusCode;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
@@ -45,8 +44,7 @@ fn argon2() -> Result<Argon2<'static>, Problem> {
 
 /// Hashes on the calling thread and returns a PHC string.
 pub fn hash_blocking(password: &str) -> Result<String, Problem> {
-    let salt = SaltString::encode_b64(&bytes::<16>()).map_err(Problem::internal)?;
-    let hash = argon2()?.hash_password(password.as_bytes(), &salt).map_err(Problem::internal)?;
+    let hash = argon2()?.hash_password(password.as_bytes()).map_err(Problem::internal)?;
     Ok(hash.to_string())
 }
 
@@ -134,6 +132,13 @@ mod tests {
         assert_ne!(a, b);
         assert_eq!(a.len(), 29);
         assert!(cvlan_core::user::password_check(&a).is_ok());
+    }
+
+    /// The hash comes from Argon2's reference implementation.
+    #[test]
+    fn a_stored_hash_verifies() {
+        let phc = "$argon2id$v=19$m=19456,t=2,p=1$MDEyMzQ1Njc4OWFiY2RlZg$rk2Mi3E4dgRMg0fHaYaptWVZRKqs//6b6k3/nntqGJk";
+        assert!(verify_blocking("correct horse", phc));
     }
 
     #[tokio::test]

@@ -1,8 +1,8 @@
 //! Secret files in a backup directory: a tar archive, encrypted to the recovery key in the age format.
 
 use age::secrecy::ExposeSecret;
-use age::x25519::{Identity, Recipient};
-use hmac::{Hmac, Mac};
+use age::x25519::Identity;
+use hmac::{Hmac, KeyInit, Mac};
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -18,6 +18,10 @@ pub const VOTERS_FILE: &str = "voters.keys";
 /// The entry that authenticates all other entries.
 const MAC_FILE: &str = "hmac";
 pub const DIGEST_DIGITS: usize = 16;
+
+/// The public half of a recovery key.
+#[expect(deprecated, reason = "age prefers post-quantum keys, but stored recovery keys are X25519")]
+pub type Recipient = age::x25519::Recipient;
 
 /// The value of `--backup-recipient`: `PUBLIC:SECRET`, or only `PUBLIC`.
 #[derive(Clone, PartialEq, Eq)]
@@ -41,7 +45,8 @@ impl FromStr for BackupRecipient {
         if secret.is_some_and(|it| hex::decode_to_slice(it, &mut [0; 32]).is_err()) {
             return Err("the secret is incomplete");
         }
-        Ok(Self { public: public.parse()?, secret: secret.map(str::to_ascii_lowercase) })
+        let public = public.to_ascii_lowercase().parse()?;
+        Ok(Self { public, secret: secret.map(str::to_ascii_lowercase) })
     }
 }
 

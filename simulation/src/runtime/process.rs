@@ -1,18 +1,18 @@
-//! [`NodeRt`]: openraft's simulated runtime, in which every task belongs to a process that can be
-//! killed.
+//! [`Process`]: a set of tasks that can be paused or killed together.
 //!
 //! `Raft::shutdown` is graceful and would wait for a disk that no longer exists. A crash instead
 //! drops all of the process's tasks at once, wherever they are, and only their `Drop` code runs.
 
+use super::{NodeRt, now_us};
 use crate::lock;
-use openraft::{AsyncRuntime, OptionalSend};
-use openraft_rt_sim::{SimInstant, SimRuntime};
+use futures_util::future::Either;
+use openraft::AsyncRuntime;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, Weak};
 use std::task::{Context, Poll, Waker};
-use std::time::Duration;
+use tokio::task::JoinHandle;
 
 thread_local! {
     /// The process whose task is being polled.
@@ -35,8 +35,7 @@ struct Tasks {
     held: Waiters,
 }
 
-/// Tasks that wait for a condition. The simulated runtime creates a new waker for each poll, so
-/// wakers are replaced by slot.
+/// Tasks that wait for a condition. Each keeps its slot, and so its turn, if it is polled again.
 #[derive(Default)]
 pub(crate) struct Waiters {
     next: u64,
@@ -241,107 +240,21 @@ impl<F: Future + Send> Future for Owned<F> {
     }
 }
 
-/// A handle to a task's result.
-pub type JoinHandle<T> = <SimRuntime as AsyncRuntime>::JoinHandle<T>;
-
-/// A single-threaded runtime with virtual time, in which tasks have an owner.
-#[derive(Debug)]
-pub struct NodeRt(SimRuntime);
-
-impl NodeRt {
-    /// A runtime whose random numbers come from `seed`.
-    pub fn with_seed(seed: u64) -> Self {
-        Self(SimRuntime::with_seed(seed))
+/// Gives a new task to the current process, if there is one.
+pub(super) fn owned<F: Future + Send + 'static>(future: F) -> impl Future<Output = F::Output> {
+    let Some(process) = CURRENT.with_borrow(Clone::clone) else { return Either::Left(future) };
+    let slot = Arc::new(Slot(Mutex::new(Some(Box::pin(future)))));
+    let task: Weak<Slot<F>> = Arc::downgrade(&slot);
+    if !process.adopt(task) {
+        slot.kill();
     }
-
-    /// Returns the underlying runtime.
-    pub fn sim(&mut self) -> &mut SimRuntime {
-        &mut self.0
-    }
-}
-
-impl AsyncRuntime for NodeRt {
-    type JoinError = <SimRuntime as AsyncRuntime>::JoinError;
-    type JoinHandle<T: OptionalSend + 'static> = JoinHandle<T>;
-    type Sleep = <SimRuntime as AsyncRuntime>::Sleep;
-    type Instant = SimInstant;
-    type TimeoutError = <SimRuntime as AsyncRuntime>::TimeoutError;
-    type Timeout<R, T: Future<Output = R> + OptionalSend> =
-        <SimRuntime as AsyncRuntime>::Timeout<R, T>;
-    type ThreadLocalRng = <SimRuntime as AsyncRuntime>::ThreadLocalRng;
-    type Mpsc = <SimRuntime as AsyncRuntime>::Mpsc;
-    type Watch = <SimRuntime as AsyncRuntime>::Watch;
-    type Oneshot = <SimRuntime as AsyncRuntime>::Oneshot;
-    type Mutex<T: OptionalSend + 'static> = <SimRuntime as AsyncRuntime>::Mutex<T>;
-
-    fn spawn<T>(future: T) -> Self::JoinHandle<T::Output>
-    where
-        T: Future + OptionalSend + 'static,
-        T::Output: OptionalSend + 'static,
-    {
-        let Some(process) = CURRENT.with_borrow(Clone::clone) else {
-            return SimRuntime::spawn(future);
-        };
-        let slot = Arc::new(Slot(Mutex::new(Some(Box::pin(future)))));
-        let task: Weak<Slot<T>> = Arc::downgrade(&slot);
-        if !process.adopt(task) {
-            slot.kill();
-        }
-        SimRuntime::spawn(Owned { slot, process })
-    }
-
-    fn sleep(duration: Duration) -> Self::Sleep {
-        SimRuntime::sleep(duration)
-    }
-
-    fn sleep_until(deadline: SimInstant) -> Self::Sleep {
-        SimRuntime::sleep_until(deadline)
-    }
-
-    fn timeout<R, F: Future<Output = R> + OptionalSend>(
-        duration: Duration,
-        future: F,
-    ) -> Self::Timeout<R, F> {
-        SimRuntime::timeout(duration, future)
-    }
-
-    fn timeout_at<R, F: Future<Output = R> + OptionalSend>(
-        deadline: SimInstant,
-        future: F,
-    ) -> Self::Timeout<R, F> {
-        SimRuntime::timeout_at(deadline, future)
-    }
-
-    fn is_panic(error: &Self::JoinError) -> bool {
-        SimRuntime::is_panic(error)
-    }
-
-    fn thread_rng() -> Self::ThreadLocalRng {
-        SimRuntime::thread_rng()
-    }
-
-    fn new(threads: usize) -> Self {
-        Self(SimRuntime::new(threads))
-    }
-
-    fn block_on<F: Future<Output = T>, T>(&mut self, future: F) -> T {
-        self.0.block_on(future)
-    }
-}
-
-/// Virtual time since the start, µs; 0 outside a simulation.
-pub fn now_us() -> u64 {
-    SimInstant::try_now().map_or(0, |now| now.elapsed_since_start().as_micros() as u64)
-}
-
-/// Sleeps in virtual time.
-pub async fn sleep_us(us: u64) {
-    NodeRt::sleep(Duration::from_micros(us)).await;
+    Either::Right(Owned { slot, process })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::runtime::sleep_us;
     use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
     #[test]
