@@ -14,7 +14,6 @@ UI_IS_CURRENT = [ "$$(ui/scripts/sources.sh)" = "$$(cat ui/dist.sources 2>/dev/n
 BUILD_DEMO = $(CARGO) build --workspace --bin cvlan-api --bin cvlanctl --bin cvland --bin cvlan-ctrl --bin cvlancli
 # Only the two excluded crates, and dev-dependencies, enable the feature `test-support`.
 PRODUCT := --workspace --exclude cvlan-simulation --exclude cvlan-lab
-DENY = deploy/test/install.sh cargo-deny && . deploy/test/lib.sh && $(CARGO) deny
 BINS := -p cvlan-controller -p cvlan-client -p cvlan-vrouter -p cvlan-cli
 
 .DEFAULT_GOAL := help
@@ -33,7 +32,7 @@ release: ui ## build dist/cvlan-VERSION-linux-ARCH.tar.gz for this host's archit
 	@$(CARGO) build --release $(BINS) --bin cvlan-api --bin cvlanctl --bin cvlan-machine --bin vrouterd --bin vrouterctl
 	@deploy/release.sh $${CARGO_TARGET_DIR:-target}/release dist
 
-dist: ui ## build .deb and .rpm packages, archives, SBOMs and checksums in dist/; FAST=1 optimises less, for a trial; VERSION=0.7.1 names a release and runs `make soak` first, RELEASE_KEY=FILE signs it, REPO_KEY=FILE REPO_URL=URL add apt and rpm repositories
+dist: ui ## build .deb and .rpm packages, archives, SBOMs and checksums in dist/; FAST=1 optimises less, for a trial; VERSION=0.8.1 names a release and runs `make soak` first, RELEASE_KEY=FILE signs it, REPO_KEY=FILE REPO_URL=URL add apt and rpm repositories
 	@$(if $(VERSION),env -u VERSION -u MAKEFLAGS -u ONLY deploy/test/soak.sh)
 	@deploy/tools.sh cc dpkg-deb rpmbuild help2man jq openssl $(if $(REPO_KEY)$(REPO_URL),gpg gpg-agent apt-ftparchive createrepo_c)
 	@$(CARGO) cyclonedx --version >/dev/null 2>&1 || $(CARGO) install -q --locked cargo-cyclonedx
@@ -105,13 +104,13 @@ check-rest: cc ui/node_modules/.stamp
 	@deploy/tools.sh shellcheck
 	@deploy/test/shellcheck.sh
 	@CARGO=$(CARGO) deploy/test/sql.sh
-	@$(DENY) --log-level error check bans licenses sources
+	@deploy/test/install.sh cargo-deny && . deploy/test/lib.sh && $(CARGO) deny --log-level error check bans licenses sources
 	@cd ui && $(NPM) run --silent lint && $(NPM) run --silent gen:check
 	@ui/node_modules/.bin/buf lint
 	@ui/node_modules/.bin/buf breaking --against proto/released.binpb
 
-audit: ## check the dependencies for known vulnerabilities (fetches the advisory database)
-	@$(DENY) check advisories
+audit: ## check the dependencies for known vulnerabilities; ADVISORY_DB=DIR names a clone of rustsec/advisory-db, which is otherwise fetched
+	@deploy/test/audit.sh
 
 fix: ui/node_modules/.stamp ## format and apply the linters' fixes
 	@$(CARGO) fmt --all
@@ -119,7 +118,7 @@ fix: ui/node_modules/.stamp ## format and apply the linters' fixes
 	@cd ui && $(NPM) run --silent fix
 
 # The tests of the PostgreSQL view measure its figures, because they start a server. A browser measures those of the web UI.
-bench: ui/node_modules/.stamp ## benchmarks, one CVLAN_BENCH line per figure; ONLY=name selects one, postgres_view those of PostgreSQL, page those of the web UI; BESIDE=0.6.0 compares with a release
+bench: ui/node_modules/.stamp ## benchmarks, one CVLAN_BENCH line per figure; ONLY=name selects one, postgres_view those of PostgreSQL, page those of the web UI; BESIDE=0.7.0 compares with a release
 	@$(if $(filter-out postgres_view,$(ONLY))$(BESIDE),,deploy/tools.sh cc postgres)
 	@$(if $(filter-out postgres_view,$(ONLY))$(BESIDE),,set -o pipefail; CVLAN_FIGURES=1 $(CARGO) test -q --profile $(BENCH_PROFILE) -p cvlan-projections --lib \
 		figures -- --nocapture --test-threads=1 | grep -E 'CVLAN_BENCH|SKIPPED')

@@ -53,6 +53,7 @@ select_for_deploy() { # PATH
     test/upgrade/lib.sh | test/upgrade/runner.sh | test/upgrade/clock.c | test/upgrade/*.py) printf 'campaign %s\n' upgrade years conditions providers ;;
     test/conditions/*) echo 'campaign conditions' ;;
     test/providers/*) echo 'campaign providers' ;;
+    test/audit.sh) echo 'campaign audit' ;;
     test/years/*) echo 'campaign years' ;;
     test/upgrade/*) echo 'campaign upgrade' ;;
     test/changed.sh | test/selection*.sh) echo 'stage selection' ;;

@@ -29,10 +29,11 @@ stage_builder() { deploy/container/test-dist.sh "$programs"; }
 stage_kubernetes() { deploy/container/kubernetes.sh "$programs"; }
 # Without OpenTofu the script still checks the provider, and reports its scenarios as skipped.
 stage_terraform() { deploy/test/install.sh tofu || [ $? = 77 ]; deploy/terraform/test.sh "$programs"; }
+stage_audit() { deploy/test/audit.sh; }
 stage_cuts() { "$programs/cvlan-lab" cut --seed "${SEED:-1}" --times 5; }
 stage_torture() { "$programs/cvlan-lab" torture --seed "${SEED:-1}" --seconds 75; }
 
-stages_select simulation rust browser packages story fleet builder kubernetes terraform cuts torture recipes contract resolvers upgrade years conditions providers
+stages_select simulation rust browser packages story fleet builder kubernetes terraform cuts torture recipes contract resolvers upgrade years conditions providers audit
 stages_begin
 package_build=$(mktemp -d) || exit
 trap 'rm -rf "$package_build"' EXIT
@@ -40,7 +41,7 @@ stages_prepare
 lane simulation
 lane fleet builder kubernetes terraform torture cuts rust browser
 # `packages` mostly waits for timers, so it runs beside the many containers of `fleet`.
-lane packages story resolvers recipes contract upgrade conditions providers
+lane audit packages story resolvers recipes contract upgrade conditions providers
 wait
 # Its memory test takes half an hour of CPU time, so it needs every core.
 lane years
