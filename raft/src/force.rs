@@ -82,7 +82,7 @@ pub(crate) async fn epoch_begin<M: StateMachine, RT: AsyncRuntime>(
     to: Option<Epoch>,
 ) -> Result<Forced, OpenError> {
     if to.is_some() {
-        recovered.finish_install::<RT>().await?;
+        recovered.repair::<RT>().await?;
     }
     let (head, wal) = (recovered.replay.head, recovered.wal);
     let found = Forced {

@@ -92,7 +92,7 @@ impl<M: StateMachine, RT: AsyncRuntime> Member<M, RT> {
             on_disk::<RT, _>(&options.disk, Lane::Log, move |files| recover::<M>(files, from))
                 .await;
         let recovered = recovered.map_err(OpenError::io("recovering"))??;
-        recovered.finish_install::<RT>().await?;
+        recovered.repair::<RT>().await?;
         let shared = MemberState::new(StartState {
             member: options.member,
             limits,

@@ -18,7 +18,7 @@ use crate::store::snapshot::{LatestSnapshot, Snapshot};
 use crate::store::state::WalSetup;
 use crate::store::wal::Wal;
 use crate::store::{fork_marker, open, regressed, snapshot};
-use crate::types::{Entry, LogId, entry_bytes, index};
+use crate::types::{Entry, LogId, Vote, entry_bytes, index};
 use cvlan_base::id::{Epoch, Seq};
 use cvlan_base::log::entry_decode;
 use cvlan_base::machine::StateMachine;
@@ -39,11 +39,28 @@ pub(crate) struct Recovered<M: StateMachine> {
 }
 
 impl<M: StateMachine> Recovered<M> {
+    /// Completes what a crash has interrupted, so that the log, its snapshot and its vote agree.
+    pub(crate) async fn repair<RT: AsyncRuntime>(&self) -> Result<(), OpenError> {
+        self.finish_install::<RT>().await?;
+        self.finish_vote::<RT>().await
+    }
+
+    /// Stores the vote of the last entry's leader. A new epoch writes its entries before its vote, and the next
+    /// election must not repeat their term.
+    async fn finish_vote<RT: AsyncRuntime>(&self) -> Result<(), OpenError> {
+        let marks = self.wal.marks();
+        let term = marks.vote.map_or(0, |vote| vote.leader_id.term);
+        let Some(last) = marks.last.filter(|last| last.leader_id.term > term) else { return Ok(()) };
+        let vote = Vote { leader_id: last.leader_id, committed: true };
+        let stored = await_durable::<RT>(|done| self.wal.vote(&vote, done)).await;
+        stored.map_err(OpenError::io("storing the vote"))
+    }
+
     /// Purges a log that ends before its snapshot. A crash during the snapshot's installation leaves such a log.
     ///
     /// openraft 0.10.2 does this only if the log's last entry is not from a later term. Otherwise the next entry would
     /// leave a gap in the log, and stop the member at every start.
-    pub(crate) async fn finish_install<RT: AsyncRuntime>(&self) -> Result<(), OpenError> {
+    async fn finish_install<RT: AsyncRuntime>(&self) -> Result<(), OpenError> {
         let last = index(&self.wal.marks().last);
         let ahead = self.replay.position.last.filter(|snapshot| Some(snapshot.index) > last);
         let Some(upto) = ahead else { return Ok(()) };

@@ -278,12 +278,7 @@ async fn non_voter_cannot_send_raft_requests() {
     ));
     // The same request is accepted from a voter.
     let mut pipe = greeted(&member).await;
-    send_request(
-        &mut pipe,
-        Request::Vote { pre: false, vote, last: Some((&log_id).into()), transfer: true },
-        &[],
-    )
-    .await;
+    send_request(&mut pipe, Request::Append { vote, prev: None, commit: None }, &[]).await;
     // Raft responds before it updates its metrics.
     until_true("it reports the new term", || member.status().term == 99).await;
     member.shutdown().await;

@@ -486,7 +486,7 @@ async fn member_with_only_outbound_connectivity_is_not_counted_as_alive() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn new_leader_is_elected_if_transfer_target_dies() {
+async fn leader_is_elected_again_if_transfer_target_dies() {
     let cluster = Cluster::of(3).await;
     let leader = cluster.leader().await;
     let to = cluster.ids().into_iter().find(|id| *id != leader).unwrap();
@@ -507,13 +507,10 @@ async fn new_leader_is_elected_if_transfer_target_dies() {
     })
     .await;
     assert_eq!(cluster.leader().await, leader);
-    let third = cluster.ids().into_iter().find(|id| *id != leader && *id != to).unwrap();
     cluster.fail_on_transfer(to);
-    assert_eq!(
-        cluster.member(leader).transfer(Some(to)).await,
-        Ok(third),
-        "within the time of a transfer"
-    );
+    assert_eq!(cluster.member(leader).transfer(Some(to)).await, Err(MemberError::TimedOut));
+    let status = cluster.member(leader).status();
+    assert!(status.writable && status.term > term, "it is elected again before the transfer ends");
     cluster.write(leader, 1).await;
     assert!(cluster.is_partitioned(to), "it was asked");
     cluster.heal();

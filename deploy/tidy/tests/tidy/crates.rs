@@ -150,6 +150,7 @@ const RESTRICTED_LIBRARIES: [(&str, &[&str]); 7] = [
             "cvlan-vrouter",
             "cvlan-vpp-plan",
             "vpp-api-client",
+            "cvlan-simulation",
             "cvlan-lab",
         ],
     ),

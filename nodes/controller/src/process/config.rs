@@ -803,7 +803,7 @@ pub fn parse_urls(flag: &'static str, urls: Vec<String>) -> Result<Vec<String>, 
 fn yaml_detail(text: &str) -> String {
     let number = "expected a whole number without a unit (see cvlan-api --help)";
     let line = text.split_whitespace().collect::<Vec<_>>().join(" ");
-    line.replace(", play-level", "")
+    line.replace(", `play-level`", "")
         .replace("invalid u64", number)
         .replace("invalid u32", number)
         .replace("a nonzero u64", "at least 1")

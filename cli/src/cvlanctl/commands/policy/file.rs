@@ -675,7 +675,8 @@ tests: [{from: tag:ci, to: tag:db, port: postgres, expect: deny}]
     #[test]
     fn a_template_may_quote_a_boolean() {
         let rules = |value: &str| {
-            let text = format!("rules: [{{allow: all, from: any, to: any, disabled: {value}}}]");
+            let text =
+                format!("rules: [{{name: a, allow: all, from: any, to: any, disabled: {value}}}]");
             PolicyFile::parse("p.yaml", &text).unwrap().body["rules"].clone()
         };
         assert_eq!(rules("\"true\""), rules("true"));

@@ -434,7 +434,7 @@ mod tests {
     #[test]
     fn a_template_may_quote_a_boolean() {
         let policy = |value: &str| {
-            let rule = format!("{{allow: all, from: any, to: any, disabled: {value}}}");
+            let rule = format!("{{name: a, allow: all, from: any, to: any, disabled: {value}}}");
             parsed(&format!("policy: {{rules: [{rule}]}}")).unwrap()
         };
         assert_eq!(policy("'true'"), policy("true"));
