@@ -53,7 +53,7 @@ cluster: build ## three controllers on loopback, for experiments; ONCE=1 exits a
 demo-ready: cc
 	@deploy/demo.sh ready
 
-test: ui cc ## test every feature once; ONLY=rust,browser selects stages
+test: ui cc ## the quick tests, and the main path of each feature; ONLY=rust,browser selects stages
 	@deploy/test/test.sh
 
 changed: $(if $(DRY_RUN),,ui cc) ## test what the difference from a commit can affect; BASE=HEAD~1 names it, DRY_RUN=1 only prints the selection

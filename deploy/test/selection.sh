@@ -20,6 +20,7 @@ select_for_file() { # PATH
     docs/* | *.md) select_for_manual "$1" ;;
     # Rust tests and Make targets use these too.
     ui/package*.json | ui/e2e/provider.mjs) select_everything ;;
+    ui/e2e/*.soak.mjs) echo 'campaign browser' ;;
     ui/*) printf 'stage %s\n' vitest browser ;;
     deploy/*) select_for_deploy "$1" ;;
     */Cargo.toml | proto/cvlan/*) select_everything ;;

@@ -14,7 +14,7 @@ stage_simulation() {
 }
 # At full size most of these tests are CPU-bound, so more concurrency only makes each one slower.
 stage_rust() { nextest default --workspace --test-threads num-cpus --ignore-default-filter -E 'not package(cvlan-simulation) & test(/_(at_scale|in_soak)$/) & not test(/^years::/)'; }
-stage_browser() { cd ui && isolated npm run --silent e2e; }
+stage_browser() { cd ui && isolated npm run --silent e2e -- e2e/*.soak.mjs; }
 stage_packages() { deploy/package/test.sh "$programs" lifecycle "$package_build"; }
 stage_fleet() { deploy/package/test.sh "$programs" fleet "$package_build"; }
 stage_story() { deploy/package/test.sh "$programs" story "$package_build"; }

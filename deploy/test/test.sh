@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# `make test`: tests every feature once. ONLY=rust,browser selects stages.
+# `make test`: runs the quick tests, and the main path of each feature. ONLY=rust,browser selects stages.
 # RUST_FILTER is a nextest filterset that narrows the stages `rust` and `simulation`.
 set -uo pipefail
 cd "$(dirname "$0")/../.." || exit

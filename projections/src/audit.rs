@@ -324,7 +324,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn pages_match_the_log() {
+    fn pages_match_the_log_in_soak() {
         let world = World::new(22, 600);
         assert!(!world.events.iter().all(audited));
         let dir = tempfile::tempdir().unwrap();

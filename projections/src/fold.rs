@@ -83,7 +83,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(24))]
         #[test]
-        fn incremental_view_equals_rebuilt_view(seed in any::<u64>(), sizes in any::<u64>()) {
+        fn incremental_view_equals_rebuilt_view_in_soak(seed in any::<u64>(), sizes in any::<u64>()) {
             let mut world = World::new(seed, 150);
             let dir = tempfile::tempdir().unwrap();
             let (kept, rebuilt) = (dir.path().join("kept.db"), dir.path().join("rebuilt.db"));

@@ -376,7 +376,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn pages_cover_every_row_once_in_order() {
+    fn pages_cover_every_row_once_in_order_in_soak() {
         for_each_backend(check_pages_cover_every_row_once_in_order);
     }
 
@@ -427,7 +427,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn filters_and_searches_match_the_state() {
+    fn filters_and_searches_match_the_state_in_soak() {
         for_each_backend(check_filters_and_searches_match_the_state);
     }
 

@@ -50,7 +50,9 @@ impl<M: StateMachine> Recovered<M> {
     async fn finish_vote<RT: AsyncRuntime>(&self) -> Result<(), OpenError> {
         let marks = self.wal.marks();
         let term = marks.vote.map_or(0, |vote| vote.leader_id.term);
-        let Some(last) = marks.last.filter(|last| last.leader_id.term > term) else { return Ok(()) };
+        let Some(last) = marks.last.filter(|last| last.leader_id.term > term) else {
+            return Ok(());
+        };
         let vote = Vote { leader_id: last.leader_id, committed: true };
         let stored = await_durable::<RT>(|done| self.wal.vote(&vote, done)).await;
         stored.map_err(OpenError::io("storing the vote"))

@@ -12,7 +12,7 @@ import { until, WAIT_TIMEOUT_MS } from "./wait.mjs";
 
 const { CVLAN_DIST, CVLAN_SHOTS } = process.env;
 
-const scenario = basename(process.argv[1], ".test.mjs");
+const scenario = basename(process.argv[1]).split(".")[0];
 
 /** Makes names unique to this run. */
 export const run = Date.now().toString(36);

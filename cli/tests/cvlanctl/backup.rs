@@ -138,7 +138,7 @@ fn documented_drill_restores_everything() {
 }
 
 #[test]
-fn interrupted_backup_resumes_and_invalid_input_is_rejected() {
+fn interrupted_backup_resumes_and_invalid_input_is_rejected_in_soak() {
     let controller = Controller::start();
     let shell = Shell::admin(&controller);
     shell.run("tenant create acme").ok();
@@ -236,7 +236,7 @@ fn copy(from: &Path, to: &Path) {
 }
 
 #[test]
-fn partial_backup_of_another_log_is_not_resumed() {
+fn partial_backup_of_another_log_is_not_resumed_in_soak() {
     let (mut controller, other) = (Controller::start(), Controller::start());
     let (shell, stranger) = (Shell::admin(&controller), Shell::admin(&other));
     let at = shell.dir.path().to_owned();

@@ -253,7 +253,7 @@ fn a_copy_restores_the_settings_of_a_new_disk_after_the_clock_was_set_back() {
 }
 
 #[test]
-fn a_copy_restores_the_history_after_a_revert_unless_its_times_disagree() {
+fn a_copy_restores_the_history_after_a_revert_unless_its_times_disagree_in_soak() {
     let mut host = Host::start();
     host.controller.kill();
     host.sh("mkdir snapshot && cp -a data backups snapshot");
@@ -313,7 +313,7 @@ fn keys_from_a_writer_with_only_the_public_half_need_trust() {
 }
 
 #[test]
-fn a_copy_without_the_rotated_keys_restores_the_events_before_the_rotation() {
+fn a_copy_without_the_rotated_keys_restores_the_events_before_the_rotation_in_soak() {
     for key in ["key", "ca"] {
         let mut host = Host::start();
         host.change("tenant create first");
@@ -419,7 +419,7 @@ fn a_rehearsal_refuses_missing_and_forged_host_files() {
 }
 
 #[test]
-fn a_reverted_controller_adds_nothing_to_the_newer_backup() {
+fn a_reverted_controller_adds_nothing_to_the_newer_backup_in_soak() {
     let mut host = Host::start();
     host.controller.kill();
     host.sh("cp -r data snapshot");

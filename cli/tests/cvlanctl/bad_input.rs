@@ -4,7 +4,7 @@
 use crate::common::{Controller, Shell, wg_key};
 
 #[test]
-fn bad_input_is_one_line_and_changes_nothing() {
+fn bad_input_is_one_line_and_changes_nothing_in_soak() {
     let controller = Controller::start();
     let shell = Shell::admin(&controller);
     shell.run("tenant create acme").ok();

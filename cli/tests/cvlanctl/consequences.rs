@@ -109,7 +109,7 @@ fn every_lockout_command_names_the_active_token() {
 }
 
 #[test]
-fn resources_created_by_a_key_are_listed_and_revoked_on_request() {
+fn resources_created_by_a_key_are_listed_and_revoked_on_request_in_soak() {
     let controller = Controller::start();
     let shell = office(&controller, &["unrelated"]);
     let names = |list: &str| shell.run(&format!("{list} -o name")).ok().out;

@@ -7,7 +7,7 @@ use std::os::unix::fs::PermissionsExt;
 use x25519_dalek::StaticSecret;
 
 #[test]
-fn commands_need_only_minimal_arguments() {
+fn commands_need_only_minimal_arguments_in_soak() {
     let controller = Controller::start();
     let shell = Shell::admin(&controller);
     shell.run("cvlan list").fails(2, "no tenant exists yet");
@@ -153,7 +153,7 @@ fn a_spreadsheet_is_read_as_it_is_saved() {
 }
 
 #[test]
-fn a_new_route_outdates_a_file_until_it_is_issued_again() {
+fn a_new_route_outdates_a_file_until_it_is_issued_again_in_soak() {
     let controller = Controller::start();
     let shell = Shell::admin(&controller);
     shell.run("tenant create acme").ok();

@@ -6,7 +6,7 @@ use std::io::{BufRead, BufReader};
 use x25519_dalek::StaticSecret;
 
 #[test]
-fn a_phone_has_one_peer() {
+fn a_phone_has_one_peer_in_soak() {
     let controller = Controller::start();
     let shell = Shell::admin(&controller);
     shell.run("tenant create acme").ok();

@@ -17,7 +17,7 @@ fn locked() -> LockReport {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn queries_name_the_lock() {
+async fn queries_name_the_lock_in_soak() {
     let controller = Controller::start();
     let (shell, [web, db]) = office(&controller).await;
     shell.run("route add 192.168.7.0/24 --via db").ok();

@@ -4,7 +4,7 @@ use crate::common::{Controller, Shell, cells, wg_key};
 use serde_json::json;
 
 #[test]
-fn an_operator_walks_through_everything() {
+fn an_operator_walks_through_everything_in_soak() {
     let controller = Controller::start();
     let shell = Shell::admin(&controller);
     tenants_and_networks(&shell);
@@ -336,7 +336,7 @@ fn teardown(shell: &Shell) {
 }
 
 #[test]
-fn list_longer_than_a_page_is_complete() {
+fn list_longer_than_a_page_is_complete_in_soak() {
     let controller = Controller::start();
     let shell = Shell::admin(&controller);
     shell.run("tenant create acme").ok();

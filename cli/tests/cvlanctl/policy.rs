@@ -12,7 +12,7 @@ tests:
 ";
 
 #[test]
-fn policy_is_previewed_before_it_is_applied() {
+fn policy_is_previewed_before_it_is_applied_in_soak() {
     let controller = Controller::start();
     let shell = Shell::admin(&controller);
     shell.run("tenant create acme").ok();

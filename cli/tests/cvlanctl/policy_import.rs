@@ -46,7 +46,7 @@ fn the_printed_file_and_apply_store_the_same_subnets() {
 }
 
 #[test]
-fn users_and_tag_owners_are_imported_and_survive_show_and_apply() {
+fn users_and_tag_owners_are_imported_and_survive_show_and_apply_in_soak() {
     let controller = Controller::start();
     let shell = Shell::admin(&controller);
     shell.run("tenant create acme").ok();

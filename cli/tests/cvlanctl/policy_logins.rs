@@ -94,7 +94,7 @@ fn a_change_of_ssh_logins_is_previewed_limited_and_guarded_by_tests() {
 }
 
 #[test]
-fn an_import_keeps_the_precedence_of_ssh_checks() {
+fn an_import_keeps_the_precedence_of_ssh_checks_in_soak() {
     let controller = Controller::start();
     let shell = office(&controller);
     let source = json!({

@@ -68,7 +68,7 @@ async fn report_failure(agent: &mut Sync) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_rollout_survives_cvlanctl_and_its_leader_and_stops_after_failures() {
+async fn a_rollout_survives_cvlanctl_and_its_leader_and_stops_after_failures_in_soak() {
     let prefix = tempfile::tempdir_in(binary().parent().unwrap()).unwrap();
     let data = tempfile::tempdir().unwrap();
     Packaged::install(prefix.path());

@@ -144,7 +144,7 @@ fn a_caller_sees_only_the_problems_of_its_role_and_tenant() {
 }
 
 #[test]
-fn a_silent_controller_and_a_lost_quorum_are_named() {
+fn a_silent_controller_and_a_lost_quorum_are_named_in_soak() {
     let controller = Controller::start();
     let shell = Shell::admin(&controller);
     shell.run("tenant create acme").ok();

@@ -124,7 +124,7 @@ fn nodes_get_an_owner_and_follow_it() {
 }
 
 #[test]
-fn a_users_node_is_granted_nothing_by_name() {
+fn a_users_node_is_granted_nothing_by_name_in_soak() {
     let controller = Controller::start();
     let shell = Shell::admin(&controller);
     shell.run("tenant create acme").ok();

@@ -389,7 +389,7 @@ mod tests {
     }
 
     #[test]
-    fn the_owner_of_a_router_gets_the_rules_of_a_whole_compilation_at_scale() {
+    fn the_owner_of_a_router_gets_the_rules_of_a_whole_compilation_in_soak() {
         let rounds_min = if std::env::var_os("CVLAN_SOAK").is_some() { 400 } else { 100 };
         let base = base();
         let mut rng = Rng(71);

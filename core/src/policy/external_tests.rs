@@ -244,7 +244,7 @@ fn rounds() -> usize {
 }
 
 #[test]
-fn who_and_explain_agree_with_the_reference_for_addresses_at_scale() {
+fn who_and_explain_agree_with_the_reference_for_addresses_in_soak() {
     let (base, mut rng) = (base(), Rng(17));
     let (mut open, mut uneven) = (0, 0);
     for seed in 0..rounds() {
@@ -362,7 +362,7 @@ fn tests_and_previews_agree_with_the_reference_for_addresses_at_scale() {
 }
 
 #[test]
-fn separating_routers_opens_nothing_and_loses_only_what_it_reports_at_scale() {
+fn separating_routers_opens_nothing_and_loses_only_what_it_reports_in_soak() {
     let (base, mut rng) = (base(), Rng(23));
     let (mut exact, mut lossy) = (0, 0);
     for seed in 0..2 * rounds() {

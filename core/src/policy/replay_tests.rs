@@ -231,7 +231,7 @@ impl Agent {
 }
 
 #[test]
-fn replayed_deltas_equal_the_full_map_at_scale() {
+fn replayed_deltas_equal_the_full_map_in_soak() {
     let seeds_min = if std::env::var_os("CVLAN_SOAK").is_some() { 8 } else { 3 };
     let base = base();
     let mut totals = [0; 3];

@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn the_largest_policy_is_replaced_saved_and_rolled_back() {
+    fn the_largest_policy_is_replaced_saved_and_rolled_back_in_soak() {
         let (mut w, tenant) = (world(), tenant(1));
         let fits = |events: &[v1::Event]| {
             assert!(

@@ -183,7 +183,7 @@ fn table_of_classes(
 }
 
 #[test]
-fn all_analyses_agree_on_random_policies_at_scale() {
+fn all_analyses_agree_on_random_policies_in_soak() {
     let policies = if std::env::var_os("CVLAN_SOAK").is_some() { 1000 } else { 250 };
     let (base, mut rng) = (empty_world().state, Rng(7));
     let (mut open, mut broken, mut gains) = (0, 0, 0);

@@ -117,7 +117,7 @@ mod tests {
 
     /// A new field or event that takes access away fails here until `ledger_fold` records it.
     #[test]
-    fn the_ledger_has_every_command_whose_undoing_gives_access() {
+    fn the_ledger_has_every_command_whose_undoing_gives_access_in_soak() {
         let mut kinds = BTreeSet::new();
         for seed in 0..12 {
             let mut w = given();

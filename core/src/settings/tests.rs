@@ -336,7 +336,7 @@ fn check_first_page(before: &State, after: &State, tenant: TenantId) -> usize {
 
 /// After a revert to a moment, every remaining difference from that moment is named in a note.
 #[test]
-fn a_revert_to_a_moment_restores_everything_that_it_does_not_name() {
+fn a_revert_to_a_moment_restores_everything_that_it_does_not_name_in_soak() {
     let mut restored = BTreeSet::new();
     let mut omitted = 0;
     let seeds = if std::env::var_os("CVLAN_SOAK").is_some() { 1_000 } else { 40 };

@@ -60,7 +60,7 @@ fn granting_kinds() -> impl Iterator<Item = KeyKind> {
 }
 
 #[test]
-fn the_deletion_of_a_resource_that_grants_access_is_final_or_a_revertible_setting_at_scale() {
+fn the_deletion_of_a_resource_that_grants_access_is_final_or_a_revertible_setting_in_soak() {
     let seeds_min = if std::env::var_os("CVLAN_SOAK").is_some() { 40 } else { 12 };
     let (mut deleted_kinds, mut unreported) = (BTreeSet::new(), BTreeSet::new());
     for seed in 0..40 {
@@ -99,7 +99,7 @@ fn the_deletion_of_a_resource_that_grants_access_is_final_or_a_revertible_settin
 
 /// Finds an undeclared secret by its key ID in the snapshot.
 #[test]
-fn a_key_rotation_leaves_no_secret_under_another_key() {
+fn a_key_rotation_leaves_no_secret_under_another_key_in_soak() {
     const MARK: &str = "the-former-key";
     let mut owners = BTreeSet::new();
     for seed in 0..24 {

@@ -404,7 +404,7 @@ fn machines_behind_separate_nats_reach_each_other() {
 }
 
 #[test]
-fn machines_behind_symmetric_nats_reach_each_other() {
+fn machines_behind_symmetric_nats_reach_each_other_in_soak() {
     check("fully-random", "relayed");
 }
 

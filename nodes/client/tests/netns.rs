@@ -970,7 +970,7 @@ fn subnet_router_reports_forwarding_faults() {
 ///   a ── veth ── b: the router ── lan ── 192.168.7.9: the next hop, with 192.168.8.9 and 203.0.113.9
 /// ```
 #[test]
-fn a_default_route_in_another_table_counts_if_forwarded_packets_use_it() {
+fn a_default_route_in_another_table_counts_if_forwarded_packets_use_it_in_soak() {
     if !tool("nft", &["--version"]) {
         return skip("nft is missing (apt-get install nftables)");
     }
@@ -1006,7 +1006,7 @@ fn a_default_route_in_another_table_counts_if_forwarded_packets_use_it() {
 ///   a ── veth ── b: the router ── lan ── 192.168.8.9
 /// ```
 #[test]
-fn replies_are_forwarded_however_the_router_reaches_its_subnet() {
+fn replies_are_forwarded_however_the_router_reaches_its_subnet_in_soak() {
     if !tool("nft", &["--version"]) {
         return skip("nft is missing (apt-get install nftables)");
     }
@@ -1145,7 +1145,7 @@ fn idle_machine_announces_new_address_immediately() {
 }
 
 #[test]
-fn idle_machine_reconnects_after_outage() {
+fn idle_machine_reconnects_after_outage_in_soak() {
     let Some((a, b)) = machines() else { return };
     let Some(clocks) = Clocks::new(&a) else { return };
     let daemon_a = a.start();

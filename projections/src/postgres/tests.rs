@@ -421,7 +421,7 @@ fn reaches(writer: &Writer, status: &PostgresStatus, to: Checkpoint) {
 }
 
 #[test]
-fn server_kill_during_writes_loses_and_duplicates_nothing() {
+fn server_kill_during_writes_loses_and_duplicates_nothing_in_soak() {
     let Some(server) = Server::start() else { return };
     let server = Arc::new(server);
     let database = Database::on(server.clone());

@@ -436,7 +436,7 @@ fn acknowledged_batches_of_any_size_survive_100_power_cuts() {
 }
 
 #[test]
-fn injected_bugs_are_detected() {
+fn injected_bugs_are_detected_in_soak() {
     let skip_fsync = FaultInjection { skip_fsync: true, ..FaultInjection::default() };
     let early_ack = FaultInjection { early_ack: true, ..FaultInjection::default() };
     for faults in [skip_fsync, early_ack] {

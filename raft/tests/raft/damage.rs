@@ -376,7 +376,7 @@ async fn member_with_full_disk_can_be_stopped() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn leader_with_stalled_disk_steps_down_and_later_follows() {
+async fn leader_with_stalled_disk_steps_down_and_later_follows_in_soak() {
     let cluster = Cluster::of(3).await;
     let before = cluster.leader().await;
     let other = before % 3 + 1;
@@ -651,7 +651,7 @@ async fn hold_trim_at(member: &Counting, gate: &Gate, job: i64) -> bool {
 /// Stops the member at each job of a trim in turn: reading, folding, writing the snapshot and
 /// removing files.
 #[tokio::test(start_paused = true)]
-async fn a_stop_in_the_middle_of_a_trim_loses_nothing() {
+async fn a_stop_in_the_middle_of_a_trim_loses_nothing_in_soak() {
     let dir = tempfile::tempdir().unwrap();
     let mut stopped = Vec::new();
     for job in 1.. {

@@ -174,7 +174,7 @@ fn edit(path: &Path, change: impl FnOnce(&mut Vec<u8>)) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn proofs_are_valid_after_restart_with_unreadable_tile_file() {
+async fn proofs_are_valid_after_restart_with_unreadable_tile_file_in_soak() {
     check(&[
         ("nothing", |_| {}),
         ("gone", |path| std::fs::remove_file(path).unwrap()),
@@ -185,7 +185,7 @@ async fn proofs_are_valid_after_restart_with_unreadable_tile_file() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn proofs_are_valid_despite_wrong_hash_in_tile_file() {
+async fn proofs_are_valid_despite_wrong_hash_in_tile_file_in_soak() {
     check(&[
         ("a leaf", |path| edit(path, |bytes| bytes[32 + 2 * 32] ^= 1)),
         ("a root of 256", |path| {

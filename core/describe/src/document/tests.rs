@@ -294,7 +294,7 @@ fn random_history(seed: u64) -> World {
 }
 
 #[test]
-fn the_plan_of_an_export_is_empty_at_scale() {
+fn the_plan_of_an_export_is_empty_in_soak() {
     let histories = if std::env::var_os("CVLAN_SOAK").is_some() { 1_000 } else { 20 };
     let prune: Vec<_> = super::Section::prunable().map(|it| it.as_str().to_owned()).collect();
     let mut counts = [0; 6];

@@ -215,7 +215,7 @@ fn deleted_routes_stay_deleted_at_scale() {
 }
 
 #[test]
-fn revoked_apps_stay_revoked_at_scale() {
+fn revoked_apps_stay_revoked_in_soak() {
     let mut revoked_logins = 0;
     let mut imported = 0;
     check_seeds(seeds() / 2, |seed| {
@@ -236,7 +236,7 @@ fn revoked_apps_stay_revoked_at_scale() {
 }
 
 #[test]
-fn only_administrators_widen_ssh_access_at_scale() {
+fn only_administrators_widen_ssh_access_in_soak() {
     let seeds_min = if std::env::var_os("CVLAN_SOAK").is_some() { seeds() } else { 6 };
     let mut narrowed = 0;
     let mut refused = 0;

@@ -240,7 +240,7 @@ pub fn gains(before: &State, after: &State, time_ms: u64) -> u64 {
 }
 
 #[test]
-fn an_unedited_file_gives_back_no_access_at_scale() {
+fn an_unedited_file_gives_back_no_access_in_soak() {
     let seeds_min = if std::env::var_os("CVLAN_SOAK").is_some() { 2 * seeds() } else { 12 };
     let mut kept = 0;
     check_seeds(2 * seeds(), |seed| {

@@ -260,7 +260,7 @@ impl Model {
 }
 
 #[test]
-fn each_revocation_stays_until_it_is_undone_itself_at_scale() {
+fn each_revocation_stays_until_it_is_undone_itself_in_soak() {
     let mut outlasted = 0;
     check_seeds(seeds(), |seed| {
         let mut model = Model::new(seed);

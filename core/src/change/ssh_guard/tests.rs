@@ -525,7 +525,7 @@ fn a_timer_has_its_authors_rights() {
 
 /// The guard skips the unchanged parts of the tree of nodes, so this needs a tree of several levels.
 #[test]
-fn each_change_is_found_among_ten_thousand_nodes() {
+fn each_change_is_found_among_ten_thousand_nodes_in_soak() {
     let mut w = with_rule(OPS);
     set_rules(&mut w, &["open allow tcp/22 from tag:ops to tag:a"]);
     w.ok(cvlan_create(1, 11, "lab", "10.1.0.0/16", ""));

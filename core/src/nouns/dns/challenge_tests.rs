@@ -332,7 +332,7 @@ fn administer(w: &mut World, rng: &mut Rng, step: u128, earlier: &[State]) {
 }
 
 #[test]
-fn every_served_value_belongs_to_an_active_target_in_the_tenant_of_the_zone() {
+fn every_served_value_belongs_to_an_active_target_in_the_tenant_of_the_zone_in_soak() {
     let (mut accepted, mut ended_early) = (0, 0);
     for seed in 0..12 {
         let (mut w, mut rng) = (with_zone(), Rng(seed));

@@ -949,7 +949,7 @@ mod tests {
     }
 
     #[test]
-    fn deleted_node_is_found_only_in_earlier_states() {
+    fn deleted_node_is_found_only_in_earlier_states_in_soak() {
         let mut w = given();
         w.ok(cvlan_create(1, 3, "large", "10.9.0.0/16", ""));
         let all = 2_500;

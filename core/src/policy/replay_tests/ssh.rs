@@ -134,7 +134,7 @@ fn check(cluster: &Cluster, agent: &Agent, now_ms: u64, context: &str) -> usize 
 }
 
 #[test]
-fn grants_and_targets_equal_the_policy_after_random_histories() {
+fn grants_and_targets_equal_the_policy_after_random_histories_in_soak() {
     let base = cluster().w;
     let mut matched = 0;
     for seed in 0..20 {

@@ -192,7 +192,7 @@ fn an_exit_node_answers_dns_only_while_its_agent_has_the_feature() {
 
 /// Each agent syncs only when it is woken. Some of them reconnect, also across a restart of the controller.
 #[test]
-fn a_map_and_its_deltas_equal_the_full_map_at_scale() {
+fn a_map_and_its_deltas_equal_the_full_map_in_soak() {
     let seeds_min = if std::env::var_os("CVLAN_SOAK").is_some() { 12 } else { 4 };
     let (mut rows_seen, mut offline_seen) = (0, 0);
     for seed in 0..12 {

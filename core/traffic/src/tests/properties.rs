@@ -166,7 +166,7 @@ fn replay_agrees_with_explain() {
 }
 
 #[test]
-fn a_suggestion_allows_the_recorded_traffic_and_nothing_new() {
+fn a_suggestion_allows_the_recorded_traffic_and_nothing_new_in_soak() {
     let base = Company::new();
     let mut narrowed = 0;
     for seed in 0..SEEDS {

@@ -163,7 +163,7 @@ fn long_lists_are_split_and_same_user_is_rationed() {
 }
 
 #[test]
-fn a_rule_stays_if_its_replacements_exceed_a_limit() {
+fn a_rule_stays_if_its_replacements_exceed_a_limit_in_soak() {
     let mut policy = request(&[ALLOW_ALL]);
     policy
         .rules

@@ -144,7 +144,7 @@ impl Lab<'_> {
 }
 
 #[test]
-fn both_networks_work_and_keep_their_addresses_apart() {
+fn both_networks_work_and_keep_their_addresses_apart_in_soak() {
     with_lab(|lab| {
         set(&lab.agent, "--tailscale-exemption=false");
         lab.wait_for_conflict("--tailscale-exemption");

@@ -184,7 +184,7 @@ fn check_two_nats(release: Option<TailscaleRelease>, with_outages: bool) {
 }
 
 #[test]
-fn an_app_has_a_direct_path_and_a_relay_until_it_is_disabled() {
+fn an_app_has_a_direct_path_and_a_relay_until_it_is_disabled_in_soak() {
     check_two_nats(TailscaleRelease::newest(), false);
 }
 

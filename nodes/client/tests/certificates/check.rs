@@ -78,7 +78,7 @@ fn with_rule(netns: &Netns, rule: &str, check: impl FnOnce()) {
 }
 
 #[test]
-fn no_fault_of_a_name_server_is_reported_as_health() {
+fn no_fault_of_a_name_server_is_reported_as_health_in_soak() {
     let Some(net) = net() else { return };
     let Some(mut authority) = Authority::without_pebble(&net) else { return };
     let host = ControllerHost::new(&net, ADDRESSES[0]);
@@ -108,7 +108,7 @@ fn no_fault_of_a_name_server_is_reported_as_health() {
 }
 
 #[test]
-fn a_restored_cluster_and_its_original_are_told_apart() {
+fn a_restored_cluster_and_its_original_are_told_apart_in_soak() {
     let Some(net) = net() else { return };
     let Some(mut authority) = Authority::without_pebble(&net) else { return };
     let old_host = ControllerHost::new(&net, ADDRESSES[0]);
@@ -137,7 +137,7 @@ fn a_restored_cluster_and_its_original_are_told_apart() {
 }
 
 #[test]
-fn every_member_serves_the_challenge_and_a_removal_names_its_record() {
+fn every_member_serves_the_challenge_and_a_removal_names_its_record_in_soak() {
     let Some(net) = net() else { return };
     let Some(mut authority) = Authority::without_pebble(&net) else { return };
     let hosts = ADDRESSES.map(|address| ControllerHost::new(&net, address));

@@ -167,7 +167,7 @@ impl Machine<'_> {
 }
 
 #[test]
-fn the_check_names_a_wrong_delegation_and_a_resolver_sees_a_machines_challenge() {
+fn the_check_names_a_wrong_delegation_and_a_resolver_sees_a_machines_challenge_in_soak() {
     let Some(net) = net() else { return };
     let Some(mut authority) = Authority::without_pebble(&net) else { return };
     let dir = tempfile::tempdir().unwrap();

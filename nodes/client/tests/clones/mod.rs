@@ -6,7 +6,7 @@ use cvlan_testkit::until_blocking;
 use std::process::Stdio;
 
 #[test]
-fn clone_drops_its_peers_and_original_stays_reachable() {
+fn clone_drops_its_peers_and_original_stays_reachable_in_soak() {
     let Some(net) = net() else { return };
     let [web, db, twin] = ["web", "db", "twin"].map(|name| Netns::new(name).unwrap());
     for (netns, host) in [(&web, 50), (&db, 60), (&twin, 70)] {

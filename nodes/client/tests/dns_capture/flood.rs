@@ -39,7 +39,7 @@ fn flood_until_isolated(netns: &Netns) {
 }
 
 #[test]
-fn a_flood_displaces_no_tunnel_traffic_even_while_cvland_gets_no_cpu() {
+fn a_flood_displaces_no_tunnel_traffic_even_while_cvland_gets_no_cpu_in_soak() {
     const SERVER_IPV6: &str = "2001:db8::1";
     let Some(site) = Site::new() else { return };
     ip(&format!("-n {} addr add {SERVER_IPV6}/64 dev br0 nodad", site.net.0));
@@ -73,7 +73,7 @@ fn a_flood_displaces_no_tunnel_traffic_even_while_cvland_gets_no_cpu() {
 }
 
 #[test]
-fn during_a_flood_queries_to_a_peer_follow_the_rules_and_the_device_is_restored() {
+fn during_a_flood_queries_to_a_peer_follow_the_rules_and_the_device_is_restored_in_soak() {
     let Some(site) = Site::new() else { return };
     let mut office = site.start_resolving();
     let (web, db) = (&site.web, office.db_address.clone());
@@ -114,7 +114,7 @@ fn during_a_flood_queries_to_a_peer_follow_the_rules_and_the_device_is_restored(
 }
 
 #[test]
-fn names_resolve_while_the_tunnel_goes_down_and_up_just_after_a_flood() {
+fn names_resolve_while_the_tunnel_goes_down_and_up_just_after_a_flood_in_soak() {
     let Some(site) = Site::new() else { return };
     let office = site.start_resolving();
     flood_until_isolated(&site.web);

@@ -105,7 +105,7 @@ fn wait_for_status_line(machine: &Machine<'_>, part: &str) {
 }
 
 #[test]
-fn programs_and_containers_resolve_names_with_strict_rp_filter() {
+fn programs_and_containers_resolve_names_with_strict_rp_filter_in_soak() {
     let Some(site) = Site::new() else { return };
     let office = site.start_resolving();
     let (web, db) = (&site.web, office.db_address.as_str());
@@ -219,7 +219,7 @@ fn a_local_resolver_gets_the_names() {
 }
 
 #[test]
-fn a_hidden_node_stays_hidden_after_a_restart_without_a_controller() {
+fn a_hidden_node_stays_hidden_after_a_restart_without_a_controller_in_soak() {
     let Some(site) = Site::new() else { return };
     let mut office = site.start_resolving();
     let ctl = |args: &str| office.controller.ctl(&format!("-t acme {args}"));
@@ -240,7 +240,7 @@ fn a_hidden_node_stays_hidden_after_a_restart_without_a_controller() {
 }
 
 #[test]
-fn names_resolve_as_before_once_cvland_is_gone() {
+fn names_resolve_as_before_once_cvland_is_gone_in_soak() {
     let Some(site) = Site::new() else { return };
     let mut office = site.start_resolving();
     let resume = |office: &mut Office<'_>| {
@@ -290,7 +290,7 @@ fn names_resolve_as_before_once_cvland_is_gone() {
 }
 
 #[test]
-fn a_firewall_that_drops_the_capture_leaves_dns_working() {
+fn a_firewall_that_drops_the_capture_leaves_dns_working_in_soak() {
     let Some(site) = Site::new() else { return };
     filter(
         &site.web,
@@ -305,7 +305,7 @@ fn a_firewall_that_drops_the_capture_leaves_dns_working() {
 }
 
 #[test]
-fn split_dns_reaches_a_server_behind_a_subnet_router_whose_lan_gets_no_names() {
+fn split_dns_reaches_a_server_behind_a_subnet_router_whose_lan_gets_no_names_in_soak() {
     let Some(site) = Site::new() else { return };
     let lan = Netns::new("lan").unwrap();
     ip(&format!("-n {} link add lan type veth peer name eth0 netns {}", site.db.0, lan.0));
@@ -342,7 +342,7 @@ fn split_dns_reaches_a_server_behind_a_subnet_router_whose_lan_gets_no_names() {
 }
 
 #[test]
-fn two_cvlans_resolve_on_one_machine() {
+fn two_cvlans_resolve_on_one_machine_in_soak() {
     let Some(site) = Site::new() else { return };
     let mut office = site.start_resolving();
     office.controller.ctl("-t acme cvlan create lab --ipv4 10.30.0.0/24");
@@ -402,7 +402,7 @@ fn an_ipv6_server_is_captured_behind_a_strict_reverse_path_filter() {
 }
 
 #[test]
-fn a_compose_containers_socket_keeps_resolving_when_the_capture_ends() {
+fn a_compose_containers_socket_keeps_resolving_when_the_capture_ends_in_soak() {
     let Some(site) = Site::new() else { return };
     let office = site.start_resolving();
     let container = container(&site.web, SERVER);

@@ -140,7 +140,7 @@ fn filtered_packets(machine: &Machine) -> u64 {
 }
 
 #[test]
-fn the_local_network_sees_only_the_name_of_the_controller() {
+fn the_local_network_sees_only_the_name_of_the_controller_in_soak() {
     let Some(lab) = Lab::new() else { return };
     let inside = container(&lab.laptop, CAFE);
     let firewall = "table inet host { chain input { type filter hook input priority 0; \
@@ -201,7 +201,7 @@ fn the_local_network_sees_only_the_name_of_the_controller() {
 }
 
 #[test]
-fn a_local_server_with_a_public_address_gets_no_query() {
+fn a_local_server_with_a_public_address_gets_no_query_in_soak() {
     const PUBLIC: &str = "11.0.0.53";
     let Some(lab) = Lab::new() else { return };
     ip(&format!("-n {} addr add {PUBLIC}/24 dev br0", lab.cafe.0));
@@ -245,7 +245,7 @@ fn a_gateway_on_the_host_reaches_its_server_and_gets_none_of_its_names() {
 }
 
 #[test]
-fn a_machine_restarts_while_its_exit_node_is_away() {
+fn a_machine_restarts_while_its_exit_node_is_away_in_soak() {
     let Some(lab) = Lab::new() else { return };
     let Cvlan { controller: _controller, token, mut laptop, mut gw } = lab.start(&[]);
     gw.daemons.clear();
@@ -287,7 +287,7 @@ fn a_machine_restarts_while_its_exit_node_is_away() {
 }
 
 #[test]
-fn an_exit_node_answers_only_its_users() {
+fn an_exit_node_answers_only_its_users_in_soak() {
     let Some(lab) = Lab::new() else { return };
     let Cvlan { controller, gw, laptop: _laptop, .. } = lab.start(&[]);
     let policy = |args: &str| controller.ctl(&format!("-t acme policy {args}"));
@@ -315,7 +315,7 @@ fn an_exit_node_answers_only_its_users() {
 }
 
 #[test]
-fn status_warns_if_queries_can_reach_the_local_network() {
+fn status_warns_if_queries_can_reach_the_local_network_in_soak() {
     let Some(lab) = Lab::new() else { return };
     let Cvlan { controller: _controller, token, mut laptop, gw: _gw } = lab.start(&[]);
     let nft = lab.dir.path().join("nft");

@@ -137,7 +137,7 @@ fn a_standby_takes_over_without_a_controller_and_nothing_leaks() {
 }
 
 #[test]
-fn an_exit_node_that_responds_but_cannot_forward_is_skipped() {
+fn an_exit_node_that_responds_but_cannot_forward_is_skipped_in_soak() {
     let Some(lab) = Lab::new() else { return };
     let Cvlan { controller, laptop, exits: _exits, .. } = lab.start();
     for (list, error) in [

@@ -56,7 +56,7 @@ fn lan(router: &Netns) -> Netns {
 }
 
 #[test]
-fn a_router_reports_published_addresses_and_the_internet_as_the_switch_allows() {
+fn a_router_reports_published_addresses_and_the_internet_as_the_switch_allows_in_soak() {
     let Some(net) = net() else { return };
     let [laptop, nas] = ["laptop", "nas"].map(|name| Netns::new(name).unwrap());
     wire(&net, &laptop, "192.0.2.50/24");

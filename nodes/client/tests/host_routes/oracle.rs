@@ -111,7 +111,7 @@ impl Case {
 }
 
 #[test]
-fn lookups_follow_the_longest_prefix_at_scale() {
+fn lookups_follow_the_longest_prefix_in_soak() {
     let Some((a, b)) = machines() else { return };
     let daemon_a = a.start();
     // A router on a local link would prove that the machine is on site.

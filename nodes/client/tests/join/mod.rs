@@ -242,7 +242,7 @@ fn a_user_joins_reaches_only_own_machines_and_is_cut_off_while_disabled() {
 }
 
 #[test]
-fn a_tunnel_outlasts_a_provider_outage_and_a_renewal_keeps_key_and_address() {
+fn a_tunnel_outlasts_a_provider_outage_and_a_renewal_keeps_key_and_address_in_soak() {
     let Some(net) = net_with_curl() else { return };
     let hosts = ["sso-laptop", "sso-server"].map(|name| Netns::new(name).unwrap());
     for (host, n) in hosts.iter().zip(5..) {

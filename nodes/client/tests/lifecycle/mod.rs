@@ -46,7 +46,7 @@ fn stop(machine: &mut Machine<'_>) {
 }
 
 #[test]
-fn a_rebuilt_server_keeps_its_name_and_address_and_is_then_renumbered() {
+fn a_rebuilt_server_keeps_its_name_and_address_and_is_then_renumbered_in_soak() {
     let Some(net) = net() else { return };
     let [db, old, new] = hosts(&net, ["db", "old", "new"]);
     db.etc("hosts", "127.0.0.1 localhost\n");
@@ -84,7 +84,7 @@ fn a_rebuilt_server_keeps_its_name_and_address_and_is_then_renumbered() {
 }
 
 #[test]
-fn the_replacement_of_a_disabled_machine_connects_once_the_node_is_enabled() {
+fn the_replacement_of_a_disabled_machine_connects_once_the_node_is_enabled_in_soak() {
     let Some(net) = net() else { return };
     let [old, new] = hosts(&net, ["old", "new"]);
     let dir = tempfile::tempdir().unwrap();
@@ -100,7 +100,7 @@ fn the_replacement_of_a_disabled_machine_connects_once_the_node_is_enabled() {
 }
 
 #[test]
-fn an_ephemeral_node_ends_with_leave_and_survives_a_restart() {
+fn an_ephemeral_node_ends_with_leave_and_survives_a_restart_in_soak() {
     let Some(net) = net() else { return };
     let [job, server] = hosts(&net, ["job", "server"]);
     let dir = tempfile::tempdir().unwrap();
@@ -130,7 +130,7 @@ fn an_ephemeral_node_ends_with_leave_and_survives_a_restart() {
 }
 
 #[test]
-fn an_agent_enrols_again_after_a_timeout_but_not_after_a_deletion() {
+fn an_agent_enrols_again_after_a_timeout_but_not_after_a_deletion_in_soak() {
     let Some(net) = net() else { return };
     let [steady, isolated, revoked] = hosts(&net, ["steady", "isolated", "revoked"]);
     let dir = tempfile::tempdir().unwrap();

@@ -342,19 +342,19 @@ fn only_listed_packets_pass_at_scale() {
 }
 
 #[test]
-fn only_listed_packets_pass_in_userspace_mode_at_scale() {
+fn only_listed_packets_pass_in_userspace_mode_in_soak() {
     check(Mode { is_locked: true, is_userspace: true }, "10.77.0.10 fd77::10");
 }
 
 /// Shows that the maps lead outside the lock, and that the observers notice it.
 #[test]
-fn the_same_maps_pass_unlisted_packets_without_a_lock() {
+fn the_same_maps_pass_unlisted_packets_without_a_lock_in_soak() {
     let addresses = "10.77.0.10 fd77::14 172.16.0.9 10.77.0.101 192.168.8.9 10.201.8.9";
     check(Mode { is_locked: false, is_userspace: false }, addresses);
 }
 
 #[test]
-fn the_same_maps_pass_unlisted_packets_in_userspace_mode_without_a_lock() {
+fn the_same_maps_pass_unlisted_packets_in_userspace_mode_without_a_lock_in_soak() {
     check(Mode { is_locked: false, is_userspace: true }, "10.77.0.10 fd77::14 10.77.0.101");
 }
 

@@ -24,7 +24,7 @@ fn wait_for_why(controller: &Controller, ends: &str, parts: &[&str]) {
 }
 
 #[test]
-fn no_check_passes_while_the_file_lacks_a_key_or_an_address() {
+fn no_check_passes_while_the_file_lacks_a_key_or_an_address_in_soak() {
     let Some(net) = net() else { return };
     let hosts = hosts::<2>(&net);
     let dir = tempfile::tempdir().unwrap();
@@ -67,7 +67,7 @@ fn no_check_passes_while_the_file_lacks_a_key_or_an_address() {
 }
 
 #[test]
-fn an_omitted_route_is_ignored_and_a_listed_one_never_leaves_the_tunnel() {
+fn an_omitted_route_is_ignored_and_a_listed_one_never_leaves_the_tunnel_in_soak() {
     let Some(net) = net() else { return };
     let hosts = hosts::<3>(&net);
     let _lan = lan(&hosts[0], 7);

@@ -8,7 +8,7 @@ use crate::user_control::wait_for_text;
 use crate::{Controller, net};
 
 #[test]
-fn an_exit_node_forwards_to_its_own_networks_only_with_a_subnet_route() {
+fn an_exit_node_forwards_to_its_own_networks_only_with_a_subnet_route_in_soak() {
     let Some(net) = net() else { return };
     let hosts = hosts::<2>(&net);
     let home = lan(&hosts[0], 7);
@@ -81,7 +81,7 @@ fn an_exit_node_forwards_to_its_own_networks_only_with_a_subnet_route() {
 }
 
 #[test]
-fn a_longer_route_that_the_locks_omit_hangs_no_peer() {
+fn a_longer_route_that_the_locks_omit_hangs_no_peer_in_soak() {
     let Some(net) = net() else { return };
     let hosts = hosts::<3>(&net);
     let _lan = lan(&hosts[0], 7);

@@ -12,7 +12,7 @@ const LAN: &str = "192.168.7.0/24";
 const PRINTER: &str = "192.168.7.9";
 
 #[test]
-fn a_members_routes_need_the_machines_offer() {
+fn a_members_routes_need_the_machines_offer_in_soak() {
     let Some(net) = net_with_curl() else { return };
     let hosts = hosts::<2>(&net);
     let _home = lan(&hosts[0], 7);

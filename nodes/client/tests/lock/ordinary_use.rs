@@ -15,7 +15,7 @@ use std::os::unix::fs::PermissionsExt;
 const ADDRESSES: [&str; 3] = ["10.20.0.2", "10.20.0.3", "10.20.0.4"];
 
 #[test]
-fn a_lock_that_lists_every_peer_keeps_the_access_matrix() {
+fn a_lock_that_lists_every_peer_keeps_the_access_matrix_in_soak() {
     let Some(net) = net() else { return };
     let hosts = hosts::<3>(&net);
     hosts.iter().for_each(serve_echo);
@@ -48,7 +48,7 @@ fn a_lock_that_lists_every_peer_keeps_the_access_matrix() {
 }
 
 #[test]
-fn a_relayed_peer_follows_roots_edits_and_a_revocation() {
+fn a_relayed_peer_follows_roots_edits_and_a_revocation_in_soak() {
     let Some(net) = net() else { return };
     let hosts = hosts::<2>(&net);
     filter(
@@ -77,7 +77,7 @@ fn a_relayed_peer_follows_roots_edits_and_a_revocation() {
 }
 
 #[test]
-fn a_locked_router_serves_a_locked_client_also_without_a_controller() {
+fn a_locked_router_serves_a_locked_client_also_without_a_controller_in_soak() {
     let Some(net) = net() else { return };
     let hosts = hosts::<2>(&net);
     let lan = lan(&hosts[1], 7);
@@ -115,7 +115,7 @@ fn a_locked_router_serves_a_locked_client_also_without_a_controller() {
 }
 
 #[test]
-fn a_damaged_file_admits_nobody_from_the_boot_until_lock_off() {
+fn a_damaged_file_admits_nobody_from_the_boot_until_lock_off_in_soak() {
     let Some(net) = net() else { return };
     let hosts = hosts::<2>(&net);
     let dir = tempfile::tempdir().unwrap();

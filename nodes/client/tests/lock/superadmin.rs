@@ -61,7 +61,7 @@ impl Office<'_> {
 }
 
 #[test]
-fn a_replaced_node_reaches_only_the_twin() {
+fn a_replaced_node_reaches_only_the_twin_in_soak() {
     with_office(|office| {
         let token = office.ctl("token create --node web --expires 1h -o name");
         let new = Machine::start(&office.spare_hosts[0], "web", &token);
@@ -74,7 +74,7 @@ fn a_replaced_node_reaches_only_the_twin() {
 }
 
 #[test]
-fn a_moved_address_and_a_renumbering_reach_only_the_twin() {
+fn a_moved_address_and_a_renumbering_reach_only_the_twin_in_soak() {
     with_office(|office| {
         let other = Machine::start(&office.spare_hosts[0], "other", &office.token);
         office.assert_reaches_only_twin(other.netns);
@@ -98,7 +98,7 @@ fn tunnel_addresses(machine: &Machine) -> String {
 }
 
 #[test]
-fn a_route_and_a_name_change_only_the_twin() {
+fn a_route_and_a_name_change_only_the_twin_in_soak() {
     with_office(|office| {
         let Office { web, db, twin, .. } = office;
         let _lans = [(db, "db", 7), (twin, "twin", 8)].map(|(machine, name, n)| {
@@ -127,7 +127,7 @@ fn a_route_and_a_name_change_only_the_twin() {
 }
 
 #[test]
-fn a_gateways_device_at_a_listed_address_reaches_only_the_twin() {
+fn a_gateways_device_at_a_listed_address_reaches_only_the_twin_in_soak() {
     const ENDPOINT: &str = "192.0.2.53:51820";
     if !program("vrouterd").exists() {
         return skip("it needs vrouterd (make build)");
@@ -173,7 +173,7 @@ fn offer_older_version(prefix: &Path) {
 }
 
 #[test]
-fn only_the_twin_asks_for_the_package_of_a_rollout() {
+fn only_the_twin_asks_for_the_package_of_a_rollout_in_soak() {
     with_prepared_office(offer_older_version, |office| {
         let rollout = "-t acme node upgrade twin --to 0.4.0 --yes --no-wait";
         until_blocking("the rollout starts", || office.controller.try_ctl(rollout));

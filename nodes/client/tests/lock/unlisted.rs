@@ -122,7 +122,7 @@ fn start(host: &Netns, overlaps: bool) -> Machine<'_> {
 }
 
 #[test]
-fn unlisted_peers_and_routes_change_nothing_on_the_host_at_scale() {
+fn unlisted_peers_and_routes_change_nothing_on_the_host_in_soak() {
     let seeds = if std::env::var_os("CVLAN_SOAK").is_some() { 12 } else { 2 };
     for seed in 0..seeds {
         let [Some(one), Some(other)] = [net(), net()] else { return };
@@ -172,7 +172,7 @@ fn unlisted_peers_and_routes_change_nothing_on_the_host_at_scale() {
 
 /// `cvlan-ctrl` writes the hosts file, so these maps come from a controller.
 #[test]
-fn unlisted_nodes_and_records_change_nothing_in_the_hosts_file() {
+fn unlisted_nodes_and_records_change_nothing_in_the_hosts_file_in_soak() {
     let Some(net) = net() else { return };
     let hosts = hosts::<2>(&net);
     let file = hosts[1].etc("hosts", "");

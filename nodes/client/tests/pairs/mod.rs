@@ -23,7 +23,7 @@ fn reaches(machine: &Machine, peer: &str) {
 
 /// No packet waits for the direct path, and none is lost when it takes over.
 #[test]
-fn machines_connect_through_different_nat_types() {
+fn machines_connect_through_different_nat_types_in_soak() {
     let Some(net) = net() else { return };
     let (_port_router, port) = router(&net, 1, "").unwrap();
     let (_symmetric_router, symmetric) = router(&net, 2, "fully-random").unwrap();
@@ -87,7 +87,7 @@ fn machines_connect_through_different_nat_types() {
 /// ```
 /// No router reports that a packet exceeds its MTU.
 #[test]
-fn large_packets_pass_a_low_mtu_link() {
+fn large_packets_pass_a_low_mtu_link_in_soak() {
     let Some(net) = net() else { return };
     let (outer, inner) = router(&net, 1, "").unwrap();
     let (a, b) = (Netns::new("a").unwrap(), Netns::new("b").unwrap());

@@ -29,7 +29,7 @@ fn wait_for_addresses(netns: &Netns, wanted: [&str; 2]) {
 }
 
 #[test]
-fn connections_survive_two_widenings_with_a_failover_between_them() {
+fn connections_survive_two_widenings_with_a_failover_between_them_in_soak() {
     let Some(net) = net() else { return };
     let others = [1, 2].map(|n| host(&net, &format!("m{n}"), HOSTS[n]));
     let netns = [&net, &others[0], &others[1]];
@@ -75,7 +75,7 @@ fn connections_survive_two_widenings_with_a_failover_between_them() {
 }
 
 #[test]
-fn machines_follow_a_renumbering_and_its_revert_and_a_deny_holds() {
+fn machines_follow_a_renumbering_and_its_revert_and_a_deny_holds_in_soak() {
     let Some(net) = net() else { return };
     let [web, db] =
         [("web", 51), ("db", 52)].map(|(name, n)| host(&net, name, &format!("192.0.2.{n}")));

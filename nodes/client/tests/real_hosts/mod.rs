@@ -117,7 +117,7 @@ fn follow_firewall_advice(site: &Site, host: &DebianHost, address: &str) {
 }
 
 #[test]
-fn a_server_with_docker_and_ufw_serves_only_its_peers() {
+fn a_server_with_docker_and_ufw_serves_only_its_peers_in_soak() {
     let Some(site) = Site::new() else { return };
     let (netns, host) = site.boot();
     enable_static_network(&host);

@@ -165,7 +165,7 @@ fn roam_with_exit_node(release: Option<TailscaleRelease>, moves: usize) {
 }
 
 #[test]
-fn an_app_with_an_exit_node_changes_networks() {
+fn an_app_with_an_exit_node_changes_networks_in_soak() {
     roam_with_exit_node(TailscaleRelease::newest(), 1);
 }
 
@@ -219,7 +219,7 @@ fn a_gateway_publishes_the_address_that_its_hosts_file_hides() {
 }
 
 #[test]
-fn a_machine_resolves_the_gateway_although_its_exit_node_is_down() {
+fn a_machine_resolves_the_gateway_although_its_exit_node_is_down_in_soak() {
     let Some(lab) = Lab::new() else { return };
     lab.split_horizon();
     let (controller, token) = lab.start_controller();

@@ -92,7 +92,7 @@ fn an_overlay_survives_restarts_and_crashes_with_other_settings() {
 }
 
 #[test]
-fn a_kept_device_leaks_nothing_and_admits_no_host_of_the_lan() {
+fn a_kept_device_leaks_nothing_and_admits_no_host_of_the_lan_in_soak() {
     for (is_crash, has_exit) in [(false, false), (false, true), (true, false), (true, true)] {
         let Some((a, b, daemon, daemon_b)) = connected(is_crash) else { return };
         let lan = Lan::new(&a.netns);

@@ -137,7 +137,7 @@ fn lan_is_reached_through_router_then_standby_then_not_at_all() {
 ///                      └─ the default route: 203.0.113.9, without one
 /// ```
 #[test]
-fn machine_advertises_routes_and_serves_as_exit_node() {
+fn machine_advertises_routes_and_serves_as_exit_node_in_soak() {
     const SERVER: &str = "203.0.113.9";
     let Some(net) = net() else { return };
     let [laptop, gw, internet] = ["laptop", "gw", "internet"].map(|name| Netns::new(name).unwrap());
@@ -191,7 +191,7 @@ fn machine_advertises_routes_and_serves_as_exit_node() {
 }
 
 #[test]
-fn why_names_a_rule_that_diverts_the_route() {
+fn why_names_a_rule_that_diverts_the_route_in_soak() {
     let Some(net) = net() else { return };
     let [laptop, nas] = ["laptop", "nas"].map(|name| Netns::new(name).unwrap());
     wire(&net, &laptop, "192.0.2.50/24");

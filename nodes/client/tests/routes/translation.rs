@@ -67,7 +67,7 @@ fn check_deny(controller: &Controller, laptop: &Netns) {
 }
 
 #[test]
-fn offices_with_one_range_are_reached_across_a_revert_and_a_failover() {
+fn offices_with_one_range_are_reached_across_a_revert_and_a_failover_in_soak() {
     let Some(net) = net() else { return };
     let [laptop, nas, spare, hub] =
         ["laptop", "nas", "spare", "hub"].map(|name| Netns::new(name).unwrap());

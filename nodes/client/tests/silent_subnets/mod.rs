@@ -94,7 +94,7 @@ fn nft(netns: &Netns, rules: &str) {
 }
 
 #[test]
-fn an_empty_neighbour_table_does_not_hide_a_running_host() {
+fn an_empty_neighbour_table_does_not_hide_a_running_host_in_soak() {
     check(&ON_LINK, |_, router, lan| {
         nft(&lan.there, DROP_ALL_BUT_SSH);
         ip(&format!("-n {} neigh flush dev lan", router.0));
@@ -102,7 +102,7 @@ fn an_empty_neighbour_table_does_not_hide_a_running_host() {
 }
 
 #[test]
-fn hosts_that_drop_pings_say_nothing_about_their_subnet() {
+fn hosts_that_drop_pings_say_nothing_about_their_subnet_in_soak() {
     check(&ON_LINK[..1], |_, _, lan| {
         lan.others(&["192.168.7.50/24", "192.168.7.51/24"]);
         nft(
@@ -114,12 +114,12 @@ fn hosts_that_drop_pings_say_nothing_about_their_subnet() {
 }
 
 #[test]
-fn the_gateway_of_a_subnet_behind_a_next_hop_confirms_it() {
+fn the_gateway_of_a_subnet_behind_a_next_hop_confirms_it_in_soak() {
     check(&BEHIND_NEXT_HOP, |_, _, lan| lan.others(&["192.168.8.254/32", "fd08::1/128"]));
 }
 
 #[test]
-fn the_server_of_an_idle_session_confirms_its_subnet() {
+fn the_server_of_an_idle_session_confirms_its_subnet_in_soak() {
     const SERVERS: [&str; 2] = ["192.168.8.77", "fd08::77"];
     let prepare = |client: &Netns, _: &Netns, lan: &Lan<'_>| {
         lan.others(&SERVERS);

@@ -58,7 +58,7 @@ fn start_relay(host: &Netns, key: &str, port: u16) -> Running {
 }
 
 #[test]
-fn pair_keeps_its_standalone_relay_without_a_controller_and_leaves_it_when_removed() {
+fn pair_keeps_its_standalone_relay_without_a_controller_and_leaves_it_when_removed_in_soak() {
     let Some(net) = net() else { return };
     let (_router_a, host_a) = router(&net, 1, "fully-random").unwrap();
     let (_router_b, host_b) = router(&net, 2, "fully-random").unwrap();
@@ -117,7 +117,7 @@ fn controller_relays_over_udp_until_a_machine_insists_on_tcp_or_is_disabled() {
 }
 
 #[test]
-fn why_names_the_rate_limit_of_either_transport() {
+fn why_names_the_rate_limit_of_either_transport_in_soak() {
     let Some(net) = net() else { return };
     let (_router_a, host_a) = router(&net, 1, "fully-random").unwrap();
     let (_router_b, host_b) = router(&net, 2, "fully-random").unwrap();

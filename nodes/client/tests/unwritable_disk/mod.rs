@@ -99,12 +99,12 @@ fn check(is_clean: bool, break_disk: fn(&Disk), cause: &str) {
 }
 
 #[test]
-fn a_revocation_arrives_on_a_read_only_disk() {
+fn a_revocation_arrives_on_a_read_only_disk_in_soak() {
     check(true, Disk::protect, "Read-only file system");
 }
 
 #[test]
-fn a_revocation_arrives_on_a_read_only_disk_after_a_crash() {
+fn a_revocation_arrives_on_a_read_only_disk_after_a_crash_in_soak() {
     let break_disk = |disk: &Disk| {
         let _ = std::fs::remove_file(disk.0.join("state.db-shm"));
         disk.protect();
@@ -113,6 +113,6 @@ fn a_revocation_arrives_on_a_read_only_disk_after_a_crash() {
 }
 
 #[test]
-fn a_revocation_arrives_on_a_full_disk() {
+fn a_revocation_arrives_on_a_full_disk_in_soak() {
     check(true, Disk::fill, "the disk is full");
 }

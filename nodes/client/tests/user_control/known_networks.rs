@@ -16,7 +16,7 @@ impl Site {
 }
 
 #[test]
-fn the_lan_wins_on_a_proven_or_trusted_network_and_nowhere_else() {
+fn the_lan_wins_on_a_proven_or_trusted_network_and_nowhere_else_in_soak() {
     let Some(site) = Site::new() else { return };
     let [at_office, at_home] = ["02:00:00:00:00:01", "02:00:00:00:00:02"];
     site.reconnect(50, at_office);

@@ -119,7 +119,7 @@ pub fn set(machine: &Machine<'_>, flag: &str) {
 }
 
 #[test]
-fn down_releases_the_host_across_a_restart_and_up_restores_no_revoked_peer() {
+fn down_releases_the_host_across_a_restart_and_up_restores_no_revoked_peer_in_soak() {
     let Some(site) = Site::new() else { return };
     let untouched = site.host_state();
     let mut office = site.start_with_exit();
@@ -158,7 +158,7 @@ fn down_releases_the_host_across_a_restart_and_up_restores_no_revoked_peer() {
 }
 
 #[test]
-fn a_timed_down_ends_by_itself_without_the_control_daemon_and_at_a_restart() {
+fn a_timed_down_ends_by_itself_without_the_control_daemon_and_at_a_restart_in_soak() {
     let Some(site) = Site::new() else { return };
     let mut office = site.start_with_exit();
     office.laptop.cli(&["down", "--for", "1h"]);
@@ -173,7 +173,7 @@ fn a_timed_down_ends_by_itself_without_the_control_daemon_and_at_a_restart() {
 }
 
 #[test]
-fn private_traffic_is_blocked_if_the_tunnel_fails_to_come_up_again() {
+fn private_traffic_is_blocked_if_the_tunnel_fails_to_come_up_again_in_soak() {
     let Some(site) = Site::new() else { return };
     let office = site.start_with_exit();
     office.laptop.cli(&["down"]);
@@ -207,7 +207,7 @@ fn the_proxy_of_userspace_mode_uses_the_hosts_network_while_it_is_down() {
 }
 
 #[test]
-fn a_disabled_machine_leaks_nothing_until_its_user_ends_the_block() {
+fn a_disabled_machine_leaks_nothing_until_its_user_ends_the_block_in_soak() {
     let Some(site) = Site::new() else { return };
     let mut office = site.start_with_exit();
     office.controller.ctl("-t acme node disable laptop");
@@ -236,7 +236,7 @@ fn a_disabled_machine_leaks_nothing_until_its_user_ends_the_block() {
 }
 
 #[test]
-fn each_setting_applies_at_once_and_survives_a_restart() {
+fn each_setting_applies_at_once_and_survives_a_restart_in_soak() {
     let Some(site) = Site::new() else { return };
     let mut office = site.start_with_exit();
     ip(&format!("-n {} addr add fd07::50/64 dev wan nodad", site.laptop.0));
@@ -274,7 +274,7 @@ fn each_setting_applies_at_once_and_survives_a_restart() {
 }
 
 #[test]
-fn a_list_of_prefixes_limits_the_routes_and_why_names_what_stays_local() {
+fn a_list_of_prefixes_limits_the_routes_and_why_names_what_stays_local_in_soak() {
     let Some(site) = Site::new() else { return };
     let mut office = site.start();
     let why = |office: &Office<'_>, to: &str, expected: &str| {
@@ -302,7 +302,7 @@ fn a_list_of_prefixes_limits_the_routes_and_why_names_what_stays_local() {
 }
 
 #[test]
-fn only_the_operator_needs_no_root_and_cannot_widen_that() {
+fn only_the_operator_needs_no_root_and_cannot_widen_that_in_soak() {
     let Some(site) = Site::new() else { return };
     let office = site.start();
     let dir = office.laptop.dir.path();

@@ -16,7 +16,7 @@ fn has_seen(server: &NameServer, name: &str) -> bool {
 }
 
 #[test]
-fn proxy_resolves_short_names_records_and_split_domains() {
+fn proxy_resolves_short_names_records_and_split_domains_in_soak() {
     check(|controller, ci, db| {
         let (local, office) = start_servers(controller, db);
         let db4 = controller.address("db");
@@ -60,7 +60,7 @@ fn proxy_resolves_short_names_records_and_split_domains() {
 }
 
 #[test]
-fn proxy_resolves_through_the_exit_node_also_after_a_restart() {
+fn proxy_resolves_through_the_exit_node_also_after_a_restart_in_soak() {
     check(|controller, ci, db| {
         let (local, exit) = start_servers(controller, db);
         ci.netns.etc("resolv.conf", "nameserver 192.0.2.1\nsearch corp.example\n");

@@ -256,7 +256,7 @@ fn unprivileged_machine_reaches_its_cvlan_and_is_reachable() {
 }
 
 #[test]
-fn many_connections_share_the_tunnel_and_a_restart_ends_them() {
+fn many_connections_share_the_tunnel_and_a_restart_ends_them_in_soak() {
     check(|controller, ci, _db| {
         wait_for_peer(ci);
         let all = ["-Z", "--parallel-max", "200", "--parallel-immediate"];
@@ -281,7 +281,7 @@ fn many_connections_share_the_tunnel_and_a_restart_ends_them() {
 }
 
 #[test]
-fn a_full_table_is_a_fault_and_connections_end_with_their_peer() {
+fn a_full_table_is_a_fault_and_connections_end_with_their_peer_in_soak() {
     check(|controller, ci, db| {
         // This process has both ends of the connections.
         let limit = getrlimit(Resource::Nofile);
@@ -324,7 +324,7 @@ fn a_full_table_is_a_fault_and_connections_end_with_their_peer() {
 }
 
 #[test]
-fn userspace_machine_follows_changes_of_its_own_and_its_peers_addresses() {
+fn userspace_machine_follows_changes_of_its_own_and_its_peers_addresses_in_soak() {
     check(|controller, ci, db| {
         wait_for_peer(ci);
         for (node, address) in [("ci", "10.30.0.77"), ("ci", "fd30::77"), ("db", "10.30.0.88")] {

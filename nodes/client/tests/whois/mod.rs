@@ -36,7 +36,7 @@ fn whois(machine: &Machine<'_>, args: &[&str], code: i32, expected: &str) -> Str
 }
 
 #[test]
-fn whois_names_only_current_peers_and_fails_without_a_controller() {
+fn whois_names_only_current_peers_and_fails_without_a_controller_in_soak() {
     let Some(net) = net() else { return };
     let [laptop, web] = ["laptop", "web"].map(|name| Netns::new(name).unwrap());
     wire(&net, &laptop, "192.0.2.50/24");

@@ -41,7 +41,7 @@ async fn every_route_requires_its_declared_permission() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_role_limits_an_api_key_as_it_limits_a_user() {
+async fn a_role_limits_an_api_key_as_it_limits_a_user_in_soak() {
     check_every_route(true).await;
 }
 
@@ -328,7 +328,7 @@ fn sample(method: &Method, path: &str) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_write_emits_its_declared_event() {
+async fn every_write_emits_its_declared_event_in_soak() {
     let controller = Controller::new().await;
     let admin = controller.admin().await;
     admin.acme().await;

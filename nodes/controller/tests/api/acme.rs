@@ -32,7 +32,7 @@ async fn warnings(admin: &Session<'_>) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn browser_certificate_is_obtained_stored_and_renewed() {
+async fn browser_certificate_is_obtained_stored_and_renewed_in_soak() {
     let dir = tempfile::tempdir().unwrap();
     let provisioners = |life: &str| {
         let claims = json!({"minTLSCertDuration": "1s", "defaultTLSCertDuration": life});

@@ -121,7 +121,7 @@ async fn system_events(admin: &Session<'_>) -> Vec<serde_json::Value> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn history_is_exported_before_trimming_and_reports_its_start() {
+async fn history_is_exported_before_trimming_and_reports_its_start_in_soak() {
     let archive = tempfile::tempdir().unwrap();
     let controller = Controller::with(|data| trimming(data, Some(archive.path()))).await;
     let admin = filled(&controller).await;
@@ -163,7 +163,7 @@ async fn history_is_exported_before_trimming_and_reports_its_start() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn history_is_not_trimmed_if_the_export_fails() {
+async fn history_is_not_trimmed_if_the_export_fails_in_soak() {
     let dir = tempfile::tempdir().unwrap();
     let blocked = dir.path().join("a file");
     std::fs::write(&blocked, "in its place").unwrap();
@@ -219,7 +219,7 @@ async fn await_backup(controller: &Controller) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_copy_of_a_trimmed_log_omits_the_settings_that_a_revert_has_abandoned() {
+async fn a_copy_of_a_trimmed_log_omits_the_settings_that_a_revert_has_abandoned_in_soak() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
     let kept = |data: &Path| backing_up(dir, "relay: on", trimming(data, None));
@@ -270,7 +270,7 @@ async fn a_copy_of_a_trimmed_log_omits_the_settings_that_a_revert_has_abandoned(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_backup_directory_behind_the_trimmed_log_gets_a_full_backup() {
+async fn a_backup_directory_behind_the_trimmed_log_gets_a_full_backup_in_soak() {
     let dir = tempfile::tempdir().unwrap();
     let with_backup = |data: &Path| backing_up(dir.path(), "relay: on", without_trims(data, None));
     let controller = Controller::with(with_backup).await;
@@ -305,7 +305,7 @@ fn records(bytes: &[u8]) -> Vec<BackupRecord> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn backup_of_trimmed_history_starts_with_a_state_and_restores() {
+async fn backup_of_trimmed_history_starts_with_a_state_and_restores_in_soak() {
     let controller = Controller::with(|data| trimming(data, None)).await;
     let admin = filled(&controller).await;
     write_until_trimmed(&admin, 50).await;

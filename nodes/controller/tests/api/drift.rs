@@ -41,7 +41,7 @@ async fn a_saved_plan_fails_for_an_edit_that_follows_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn drift_outlasts_a_trim_and_a_restore() {
+async fn drift_outlasts_a_trim_and_a_restore_in_soak() {
     let controller = Controller::with(|data| trimming(data, None)).await;
     let admin = controller.admin().await;
     start_pipeline(&admin).await;

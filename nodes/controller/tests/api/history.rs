@@ -112,7 +112,7 @@ async fn a_change_of_access_shows_before_and_after_with_names() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_bulk_command_is_one_item_and_a_search_covers_the_whole_log() {
+async fn a_bulk_command_is_one_item_and_a_search_covers_the_whole_log_in_soak() {
     let controller = Controller::new().await;
     let admin = controller.admin().await;
     admin.post("/tenants", json!({"slug": "acme"})).await.expect(201);

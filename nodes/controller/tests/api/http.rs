@@ -21,7 +21,7 @@ fn path(route: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_route_names_its_methods() {
+async fn every_route_names_its_methods_in_soak() {
     let controller = Controller::new().await;
     let admin = controller.admin().await;
     admin.acme().await;

@@ -40,7 +40,7 @@ async fn warnings(admin: &Session<'_>) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_key_of_an_offboarded_creator_gives_no_more_than_a_login() {
+async fn the_key_of_an_offboarded_creator_gives_no_more_than_a_login_in_soak() {
     for change in [Some(json!({"disabled": true})), Some(json!({"role": "member"})), None] {
         let controller = Controller::new().await;
         set_up(&controller, provider("corp")).await;
@@ -132,7 +132,7 @@ async fn scim_continues_a_denied_group_that_it_deleted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_refused_login_disables_the_user_until_an_admitted_one() {
+async fn a_refused_login_disables_the_user_until_an_admitted_one_in_soak() {
     let f = Fixture::new().await;
     for (settings, groups, code) in [
         (json!({"roles": ["member=/it"], "defaultRole": "none"}), json!(["/dev"]), "role_missing"),
@@ -192,7 +192,7 @@ async fn a_token_without_the_groups_claim_leaves_a_denied_group_unconfirmed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn groups_that_are_joined_into_one_string_escape_no_deny() {
+async fn groups_that_are_joined_into_one_string_escape_no_deny_in_soak() {
     let f = Fixture::new().await;
     let admin = f.admin();
     admin.post("/tenants/acme/groups", json!({"name": "guests"})).await.expect(201);

@@ -90,7 +90,7 @@ async fn a_dry_run_of_several_batches_checks_them_together() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_policy_above_the_usual_body_limit_is_previewed_applied_and_restored() {
+async fn a_policy_above_the_usual_body_limit_is_previewed_applied_and_restored_in_soak() {
     let controller = Controller::new().await;
     let admin = controller.admin().await;
     admin.acme().await;

@@ -22,7 +22,7 @@ fn claims(username: Option<&str>, email: &str, is_verified: Option<bool>) -> Val
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn only_a_verified_address_claims_a_prepared_user() {
+async fn only_a_verified_address_claims_a_prepared_user_in_soak() {
     let f = Fixture::new().await;
     for name in ["ann", "bob", "cyd", "dan", "fay"] {
         prepare(&f, &format!("{name}@x.org")).await;

@@ -196,7 +196,7 @@ fn a_directory_with_parts_of_two_controllers_is_refused_on_one_line() {
 
 /// A torn, unacknowledged write is discarded after a crash; everything else survives.
 #[test]
-fn torn_write_is_truncated_and_nothing_is_lost() {
+fn torn_write_is_truncated_and_nothing_is_lost_in_soak() {
     let dir = tempfile::tempdir().unwrap();
     let ports = free_ports();
     Process::start(dir.path(), ports).kill();

@@ -254,7 +254,7 @@ async fn a_repeated_request_deletes_the_tokens_that_the_first_one_left() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_sync_beyond_one_log_entry_disables_first_and_creates_everyone() {
+async fn a_sync_beyond_one_log_entry_disables_first_and_creates_everyone_in_soak() {
     let controller = Controller::new().await;
     let key = set_up(&controller, provider("corp")).await;
     let path = format!("{CORP}/sync");

@@ -41,7 +41,7 @@ fn verify_backup(bytes: &[u8]) -> Result<u64, String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn backup_is_aborted_when_the_caller_loses_permission() {
+async fn backup_is_aborted_when_the_caller_loses_permission_in_soak() {
     let controller = Controller::new().await;
     let admin = controller.admin().await;
     admin.acme().await;

@@ -343,7 +343,7 @@ async fn a_request_that_cannot_be_reverted_names_the_cause() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_revert_that_is_too_large_for_the_log_is_refused_in_its_dry_run() {
+async fn a_revert_that_is_too_large_for_the_log_is_refused_in_its_dry_run_in_soak() {
     let controller = Controller::new().await;
     let admin = controller.admin().await;
     admin.acme().await;

@@ -159,7 +159,7 @@ async fn session_ends_at_4_am_and_its_logout_is_remembered_until_then() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn claims_decide_admission_role_and_groups() {
+async fn claims_decide_admission_role_and_groups_in_soak() {
     let f = Fixture::new().await;
     f.admin().post("/tenants/acme/groups", json!({"name": "it"})).await.expect(201);
     f.admin().patch("/tenants/acme/groups/it", json!({"source": "corp:/it"})).await.expect(200);
@@ -339,7 +339,7 @@ async fn only_a_login_of_the_user_changes_groups() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn invalid_responses_of_the_provider_are_refused() {
+async fn invalid_responses_of_the_provider_are_refused_in_soak() {
     let f = Fixture::new().await;
     f.update_provider(json!({"maxAgeSeconds": 900})).await;
     let (seq, now_s) = (f.controller.seq(), now_ms() / 1000);
@@ -513,7 +513,7 @@ async fn outage_of_the_provider_affects_only_its_logins() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn logins_survive_key_rotations_and_a_clock_that_is_2_hours_off() {
+async fn logins_survive_key_rotations_and_a_clock_that_is_2_hours_off_in_soak() {
     let f = Fixture::new().await;
     f.update_provider(json!({"maxAgeSeconds": 900})).await;
     let algorithms =

@@ -117,7 +117,7 @@ async fn lost_cluster_is_restored_and_machines_reconnect() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_members_backup_ends_the_warning_of_all() {
+async fn one_members_backup_ends_the_warning_of_all_in_soak() {
     let cluster = Cluster::three().await;
     let warning = async |at: usize| {
         let status = cluster.get(at, "/cluster").await.expect(200).body;
@@ -147,7 +147,7 @@ async fn await_backups(cluster: &Cluster) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn members_complete_each_other_in_a_shared_directory() {
+async fn members_complete_each_other_in_a_shared_directory_in_soak() {
     let dir = tempfile::tempdir().unwrap();
     let api = |line: &str| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_cvlan-api"));

@@ -21,7 +21,7 @@ impl Cluster {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_controller_that_was_down_follows_the_new_authority() {
+async fn a_controller_that_was_down_follows_the_new_authority_in_soak() {
     let mut cluster = Cluster::three().await;
     prod(&mut cluster).await;
     let wanted = json!({"cvlan": "prod", "expiresInSeconds": "3600", "maxUses": 10});
@@ -59,7 +59,7 @@ async fn a_controller_that_was_down_follows_the_new_authority() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn controllers_join_and_restart_after_the_authority_is_replaced() {
+async fn controllers_join_and_restart_after_the_authority_is_replaced_in_soak() {
     let mut cluster = Cluster::three().await;
     let early = cluster.admit(0, "m4").await;
     cluster.post(0, "/cluster/ca", Value::Null).await.expect(204);

@@ -26,7 +26,7 @@ impl Cluster {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn all_voters_seal_with_a_new_cluster_key() {
+async fn all_voters_seal_with_a_new_cluster_key_in_soak() {
     let mut cluster = Cluster::three().await;
     prod(&mut cluster).await;
     let password = password(&cluster);

@@ -34,7 +34,7 @@ fn grown(batch: &v1::FlowBatch, connections: u64) -> v1::FlowBatch {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn each_voters_lines_sum_to_the_traffic_across_a_crash() {
+async fn each_voters_lines_sum_to_the_traffic_across_a_crash_in_soak() {
     let mut cluster = Cluster::three().await;
     cluster.post(0, "/tenants", json!({"slug": "acme"})).await.expect(201);
     cluster.post(0, "/tenants/acme/cvlans", json!({"name": "prod"})).await.expect(201);

@@ -23,7 +23,7 @@ async fn until_listed(cluster: &Cluster, flows: usize, logins: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_voter_that_was_down_erases_on_its_return_and_nothing_comes_back() {
+async fn a_voter_that_was_down_erases_on_its_return_and_nothing_comes_back_in_soak() {
     let mut cluster = Cluster::three().await;
     cluster.post(0, "/tenants", json!({"slug": "acme"})).await.expect(201);
     cluster.post(0, "/tenants/acme/cvlans", json!({"name": "prod"})).await.expect(201);

@@ -17,7 +17,7 @@ async fn until_counted(cluster: &Cluster, at: usize, connections: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_acknowledged_batch_survives_its_controller_and_counts_once() {
+async fn an_acknowledged_batch_survives_its_controller_and_counts_once_in_soak() {
     let mut cluster = Cluster::three().await;
     let token = cluster.admit(0, "m4").await;
     cluster.members.push(Member::start(cluster.dir("m4"), free_ports(), Some(&token)));

@@ -103,7 +103,7 @@ async fn check_full_workflow(cluster: &mut Cluster, at: usize, admin: &Value, sl
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn learner_has_no_keys_and_serves_every_request() {
+async fn learner_has_no_keys_and_serves_every_request_in_soak() {
     let mut cluster = two().await;
     let (founder, dir) = (cluster.members[0].dir.clone(), cluster.members[1].dir.clone());
     let admin = json!({"name": "admin", "password": password(&cluster)});

@@ -100,7 +100,7 @@ async fn every_member_accepts_writes_and_leader_loss_is_tolerated() {
 
 /// On SIGTERM the leader transfers leadership, and no request through the other members fails.
 #[tokio::test(flavor = "multi_thread")]
-async fn stopping_leader_transfers_leadership() {
+async fn stopping_leader_transfers_leadership_in_soak() {
     let mut cluster = Cluster::three().await;
     prod(&mut cluster).await;
     let leader = cluster.leader().await;
@@ -126,7 +126,7 @@ fn silence_of_m3(list: &Value) -> Option<u64> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn member_removal_is_permanent() {
+async fn member_removal_is_permanent_in_soak() {
     let mut cluster = Cluster::three().await;
     prod(&mut cluster).await;
     cluster.delete(0, "/cluster/members/nobody").await.problem(404, "member_not_found");
@@ -249,7 +249,7 @@ async fn isolated_member_is_not_ready_and_rejects_no_machine() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn single_member_recovers_from_permanent_quorum_loss() {
+async fn single_member_recovers_from_permanent_quorum_loss_in_soak() {
     let mut cluster = Cluster::three().await;
     prod(&mut cluster).await;
     for n in 0..5 {
@@ -381,7 +381,7 @@ async fn peer_listener_flood_from_one_address_blocks_no_member() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_clone_does_not_displace_a_running_member() {
+async fn a_clone_does_not_displace_a_running_member_in_soak() {
     let mut cluster = Cluster::three().await;
     let (original, dir) = (cluster.members[2].dir.clone(), cluster.dir("clone"));
     cluster.members[2].terminate();
@@ -402,7 +402,7 @@ async fn a_clone_does_not_displace_a_running_member() {
 
 /// One member starts with a wrong address flag; then all members change address at once.
 #[tokio::test(flavor = "multi_thread")]
-async fn members_are_found_after_their_addresses_change() {
+async fn members_are_found_after_their_addresses_change_in_soak() {
     let mut cluster = Cluster::three().await;
     let wrong = format!("127.0.0.1:{}", free_ports::<1>()[0]);
     cluster.members[1].restart(&["--advertise-cluster", &wrong]).await;

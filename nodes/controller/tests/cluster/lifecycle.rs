@@ -23,7 +23,7 @@ async fn connect(listener: &Listener, machine: &Machine, certificate: &str) -> S
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_failover_spares_a_running_job_and_does_not_hinder_a_replacement() {
+async fn a_failover_spares_a_running_job_and_does_not_hinder_a_replacement_in_soak() {
     let mut cluster = Cluster::three_with(&["--ephemeral-timeout", "15"]).await;
     let [old] = agents(&mut cluster, ["web"]).await;
     let leader = cluster.leader().await;

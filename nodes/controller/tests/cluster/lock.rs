@@ -7,7 +7,7 @@ use cvlan_testkit::until;
 use serde_json::json;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_chain_passes_exactly_if_the_locked_machine_confirms_it() {
+async fn a_chain_passes_exactly_if_the_locked_machine_confirms_it_in_soak() {
     let mut cluster = Cluster::three().await;
     let mut streams = Vec::new();
     for (at, agent) in agents(&mut cluster, ["db", "gw"]).await.iter().enumerate() {

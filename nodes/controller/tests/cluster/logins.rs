@@ -20,7 +20,7 @@ async fn until_listed(cluster: &Cluster, at: usize, query: &str, expected: &BTre
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn logins_at_any_member_are_listed_by_all_and_outlive_their_controller() {
+async fn logins_at_any_member_are_listed_by_all_and_outlive_their_controller_in_soak() {
     let flags = ["--trusted-proxies", "127.0.0.1"];
     let mut cluster = Cluster::three_with(&flags).await;
     let token = cluster.admit(0, "m4").await;

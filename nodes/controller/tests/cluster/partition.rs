@@ -27,7 +27,7 @@ async fn redirect(cluster: &Cluster, stream: &mut Sync) -> Vec<usize> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_isolated_member_redirects_each_agent_once() {
+async fn an_isolated_member_redirects_each_agent_once_in_soak() {
     let mut cluster = Cluster::three_with(&["--presence-expiry", "20"]).await;
     let [early, late] = agents(&mut cluster, ["early", "late"]).await;
     cluster.members[1].kill();
@@ -48,7 +48,7 @@ async fn an_isolated_member_redirects_each_agent_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn two_isolated_members_of_five_send_no_agent_to_each_other() {
+async fn two_isolated_members_of_five_send_no_agent_to_each_other_in_soak() {
     let mut cluster = Cluster::three_with(&DEFAULT_EXPIRY).await;
     for name in ["m4", "m5"] {
         let token = cluster.admit(0, name).await;

@@ -11,7 +11,7 @@ const NODE: &str = "/tenants/acme/nodes/n1";
 const CONFIRM_WITHIN_S: u64 = 4;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn new_leader_rolls_back_once_and_leaves_another_field() {
+async fn new_leader_rolls_back_once_and_leaves_another_field_in_soak() {
     let mut cluster = Cluster::three().await;
     prod(&mut cluster).await;
     let leader = cluster.leader().await;

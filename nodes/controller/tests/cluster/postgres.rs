@@ -76,7 +76,7 @@ async fn assert_view_matches(cluster: &Cluster, server: &Server) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn postgres_or_writer_crash_loses_and_duplicates_nothing() {
+async fn postgres_or_writer_crash_loses_and_duplicates_nothing_in_soak() {
     let Some(server) = Server::start() else { return };
     let mut cluster = Cluster::three_with(&["--views", &server.url("postgres")]).await;
     prod(&mut cluster).await;

@@ -108,7 +108,7 @@ async fn transitions(cluster: &Cluster, at: usize) -> Vec<Value> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_agent_that_moves_to_another_member_stays_online() {
+async fn an_agent_that_moves_to_another_member_stays_online_in_soak() {
     let mut cluster = Cluster::three().await;
     let [stays, moves] = agents(&mut cluster, ["stays", "moves"]).await;
     let lost = cluster.leader().await;
@@ -132,7 +132,7 @@ async fn an_agent_that_moves_to_another_member_stays_online() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn only_the_agents_of_a_killed_member_go_offline() {
+async fn only_the_agents_of_a_killed_member_go_offline_in_soak() {
     let mut cluster = Cluster::three_with(&["--presence-expiry", "3"]).await;
     let [stays, moves] = agents(&mut cluster, ["stays", "moves"]).await;
     let lost = cluster.leader().await;
@@ -159,7 +159,7 @@ async fn only_the_agents_of_a_killed_member_go_offline() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_restart_and_a_removal_end_sessions_at_once() {
+async fn a_restart_and_a_removal_end_sessions_at_once_in_soak() {
     let mut cluster = Cluster::three().await;
     let [one, two] = agents(&mut cluster, ["one", "two"]).await;
     let leader = cluster.leader().await;
@@ -200,7 +200,7 @@ async fn active_router(cluster: &Cluster) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_route_waits_for_its_router_after_a_controller_restarts() {
+async fn a_route_waits_for_its_router_after_a_controller_restarts_in_soak() {
     let mut cluster = Cluster::three().await;
     let [nas, spare] = agents(&mut cluster, ["nas", "spare"]).await;
     restart_under_routers(&mut cluster, [&nas, &spare]).await;
@@ -223,7 +223,7 @@ async fn a_route_waits_for_its_router_after_a_controller_restarts() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_router_that_does_not_return_after_a_restart_loses_its_route() {
+async fn a_router_that_does_not_return_after_a_restart_loses_its_route_in_soak() {
     let mut cluster = Cluster::three_with(&["--presence-expiry", "8"]).await;
     let [nas, spare] = agents(&mut cluster, ["nas", "spare"]).await;
     restart_under_routers(&mut cluster, [&nas, &spare]).await;

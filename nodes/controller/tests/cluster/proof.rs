@@ -26,7 +26,7 @@ async fn signed_by(cluster: &Cluster, at: usize, query: &str, count: usize) -> V
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn quorum_signs_and_each_voter_signs_only_its_own_log() {
+async fn quorum_signs_and_each_voter_signs_only_its_own_log_in_soak() {
     let mut cluster = Cluster::three().await;
     prod(&mut cluster).await;
     for n in 0..40 {

@@ -81,7 +81,7 @@ fn id_of(list: &serde_json::Value, name: &str) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn damaged_member_is_rebuilt_while_writes_continue() {
+async fn damaged_member_is_rebuilt_while_writes_continue_in_soak() {
     let mut cluster = Cluster::bootstrap(&[]).await;
     let mut token = String::new();
     for name in ["m2", "m3"] {
@@ -162,7 +162,7 @@ async fn damaged_member_is_rebuilt_while_writes_continue() {
 
 /// Rebuilds the first member after the loss of its log, killing the command at every step.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_rebuild_that_is_killed_is_finished_by_the_next() {
+async fn a_rebuild_that_is_killed_is_finished_by_the_next_in_soak() {
     let mut cluster = Cluster::three().await;
     prod(&mut cluster).await;
     cluster.transfer_leader(1, "m3").await;
@@ -202,7 +202,7 @@ async fn a_rebuild_that_is_killed_is_finished_by_the_next() {
 /// A member without the cluster's keys cannot sign its own certificate, so it has only the one that
 /// it was issued.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_rebuild_that_is_killed_between_certificate_and_id_is_finished() {
+async fn a_rebuild_that_is_killed_between_certificate_and_id_is_finished_in_soak() {
     let mut cluster = Cluster::three().await;
     let token = cluster.admit(0, "m4").await;
     let m4 = Member::start(cluster.dir("m4"), free_ports(), Some(&token));
@@ -259,7 +259,7 @@ async fn rebuild_fails_without_a_source() {
 
 /// The only voter restarts from a disk snapshot. Its learner has the write that the snapshot lacks.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_with_lost_events_reports_them_and_rejoins() {
+async fn a_member_with_lost_events_reports_them_and_rejoins_in_soak() {
     let mut cluster = Cluster::bootstrap(&[]).await;
     let token = cluster.admit(0, "m2").await;
     cluster.members.push(Member::start(cluster.dir("m2"), free_ports(), Some(&token)));

@@ -92,12 +92,12 @@ async fn one_revert_if_the_leader_dies_after_the_plan() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_revert_if_the_leader_dies_before_it_can_commit() {
+async fn one_revert_if_the_leader_dies_before_it_can_commit_in_soak() {
     check_exactly_one_revert(Step::Sent).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_revert_if_the_leader_dies_while_it_replicates() {
+async fn one_revert_if_the_leader_dies_while_it_replicates_in_soak() {
     check_exactly_one_revert(Step::Appended).await;
 }
 

@@ -12,7 +12,7 @@ const POLICY: &str = "/tenants/acme/policy";
 const NODE: &str = "/tenants/acme/nodes/n1";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_stale_file_keeps_the_revocations_of_level_8_after_an_upgrade_and_a_failover() {
+async fn a_stale_file_keeps_the_revocations_of_level_8_after_an_upgrade_and_a_failover_in_soak() {
     let mut cluster = Cluster::three_with(&["--play-level", "8"]).await;
     prod(&mut cluster).await;
     cluster.post(0, "/tenants/acme/nodes", node(1)).await.expect(201);

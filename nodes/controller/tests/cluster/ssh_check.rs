@@ -19,7 +19,7 @@ async fn post(server: &FlowReporter, member: &Member, path: &str, body: &Value) 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_ssh_check_sees_the_newest_verification_or_fails() {
+async fn an_ssh_check_sees_the_newest_verification_or_fails_in_soak() {
     let mut cluster = Cluster::three().await;
     cluster.post(0, "/tenants", json!({"slug": "acme"})).await.expect(201);
     cluster.post(0, "/tenants/acme/cvlans", json!({"name": "prod"})).await.expect(201);

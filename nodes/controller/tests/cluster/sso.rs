@@ -28,7 +28,7 @@ async fn login(cluster: &Cluster, steps: [usize; 3], subject: &str) -> Result<Va
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn login_spans_controllers_and_a_returning_user_needs_no_leader() {
+async fn login_spans_controllers_and_a_returning_user_needs_no_leader_in_soak() {
     let idp = OidcProvider::start().await;
     let mut cluster = Cluster::three().await;
     let token = cluster.admit(0, "m4").await;

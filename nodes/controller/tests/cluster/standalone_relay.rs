@@ -19,7 +19,7 @@ async fn until_shown(cluster: &Cluster, path: &str, expected: &str) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_controller_shows_the_reports_of_all_machines() {
+async fn every_controller_shows_the_reports_of_all_machines_in_soak() {
     let mut cluster = Cluster::three().await;
     let mut streams = Vec::new();
     for (at, agent) in agents(&mut cluster, ["db", "web"]).await.iter().enumerate() {

@@ -6,7 +6,7 @@ use cvlan_testkit::until;
 use serde_json::{Value, json};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn totp_codes_work_once_with_and_without_a_leader() {
+async fn totp_codes_work_once_with_and_without_a_leader_in_soak() {
     let mut cluster = Cluster::three().await;
     let mut login = json!({"name": "ann", "password": "a password of some length"});
     let user = json!({"name": "ann", "role": "superadmin", "password": login["password"]});

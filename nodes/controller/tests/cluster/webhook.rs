@@ -6,7 +6,7 @@ use cvlan_testkit::{WebhookReceiver, until};
 use serde_json::{Value, json};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn no_message_is_lost_if_the_leader_dies_while_the_receiver_is_down() {
+async fn no_message_is_lost_if_the_leader_dies_while_the_receiver_is_down_in_soak() {
     let dir = tempfile::tempdir().unwrap();
     let receiver = WebhookReceiver::start(dir.path()).await;
     let sink = receiver.sink("offline-after=2&type=tenant.created,node.offline,node.online");

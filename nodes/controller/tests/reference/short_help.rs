@@ -46,7 +46,7 @@ fn check(words: &[&str]) -> usize {
 }
 
 #[test]
-fn every_command_of_cvlanctl_fits_one_screen() {
+fn every_command_of_cvlanctl_fits_one_screen_in_soak() {
     assert!(check(&["cvlanctl"]) > 150);
 }
 

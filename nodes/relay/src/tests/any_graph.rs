@@ -145,7 +145,7 @@ impl Graph {
 }
 
 #[tokio::test(start_paused = true)]
-async fn nodes_reach_each_other_if_at_most_one_relay_is_between_theirs() {
+async fn nodes_reach_each_other_if_at_most_one_relay_is_between_theirs_in_soak() {
     let seeds = if std::env::var_os("CVLAN_SOAK").is_some() { 1_000 } else { 30 };
     let mut detours = 0;
     for seed in 0..seeds {

@@ -233,7 +233,7 @@ fn reply_passes_for_three_minutes_after_request() {
 }
 
 #[test]
-fn filter_state_is_bounded() {
+fn filter_state_is_bounded_in_soak() {
     let filter = filter(&[rule(1, "allow udp", ME, CI)], &Arc::default());
     for port in 1..=u16::MAX {
         let now_ms = u64::from(port) * 10;
@@ -406,7 +406,7 @@ fn random_rule(rng: &mut Rng, n: u32) -> v1::PolicyRule {
 }
 
 #[test]
-fn filters_at_both_ends_agree_with_the_explanations_at_scale() {
+fn filters_at_both_ends_agree_with_the_explanations_in_soak() {
     let policies = if std::env::var_os("CVLAN_SOAK").is_some() { 1_000 } else { 100 };
     let (mut tenant_state, mut rng) = (Tenant::new(), Rng(17));
     let (mut passed, mut dropped) = (0, 0);

@@ -282,7 +282,7 @@ fn check(scenario: Scenario) -> bool {
 }
 
 #[test]
-fn connects_wherever_gotatun_does_and_rekeys_without_loss_at_scale() {
+fn connects_wherever_gotatun_does_and_rekeys_without_loss_in_soak() {
     let seeds = if std::env::var_os("CVLAN_SOAK").is_some() { 280 } else { 21 };
     let compared = (0..seeds).filter(|seed| check(Scenario::new(*seed))).count() as u64;
     assert!(compared * 10 >= seeds * 9, "gotatun connected in {compared} of {seeds} runs");

@@ -105,7 +105,7 @@ fn without_gateway(file: &str) -> String {
 }
 
 #[test]
-fn phones_resolve_names_while_the_gateway_is_unreachable() {
+fn phones_resolve_names_while_the_gateway_is_unreachable_in_soak() {
     let Some(net) = net() else { return };
     let dir = tempfile::tempdir().unwrap();
     let (dir, [one, two, three]) = (dir.path(), [20, 30, 40].map(|n| host(&net, n)));
@@ -176,7 +176,7 @@ fn phones_resolve_names_while_the_gateway_is_unreachable() {
 }
 
 #[test]
-fn a_taken_port_is_a_warning_and_the_server_restarts_without_a_controller() {
+fn a_taken_port_is_a_warning_and_the_server_restarts_without_a_controller_in_soak() {
     let Some(net) = net() else { return };
     let dir = tempfile::tempdir().unwrap();
     let (dir, one) = (dir.path(), host(&net, 20));
@@ -214,7 +214,7 @@ fn a_taken_port_is_a_warning_and_the_server_restarts_without_a_controller() {
 
 /// The server does not use VPP, so it also answers while VPP is down, as here.
 #[test]
-fn a_vrouter_with_vpp_needs_an_endpoint_on_its_host() {
+fn a_vrouter_with_vpp_needs_an_endpoint_on_its_host_in_soak() {
     let Some(net) = net() else { return };
     let dir = tempfile::tempdir().unwrap();
     let (dir, one) = (dir.path(), host(&net, 20));

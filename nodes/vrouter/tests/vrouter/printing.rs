@@ -36,7 +36,7 @@ fn check_only_printing(phone: &Netns, router: [&str; 2]) {
 }
 
 #[test]
-fn a_phone_reaches_one_host_of_a_subnet_after_a_failover_and_a_restart() {
+fn a_phone_reaches_one_host_of_a_subnet_after_a_failover_and_a_restart_in_soak() {
     let Some(net) = net() else { return };
     let [edge, phone, nas, spare] = [10, 20, 30, 40].map(|n| host(&net, n));
     let lan = Netns::new("lan").unwrap();

@@ -330,7 +330,7 @@ async fn check(earlier: &[Change], changes: &[Change], keys: Keys) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_lost_controller_is_refused_until_it_begins_a_new_epoch() {
+async fn the_lost_controller_is_refused_until_it_begins_a_new_epoch_in_soak() {
     let mut network = Network::start().await;
     let epoch = network.store("ctrl").position().unwrap().checkpoint.unwrap().epoch;
     network.back_up().await;
@@ -371,15 +371,15 @@ macro_rules! restores {
 }
 
 restores! {
-    before_a_new_ca: [] backup [CaReplaced], OfBackup;
-    before_a_new_ca_with_the_latest_keys: [] backup [CaReplaced], Latest;
-    before_a_retirement: [] backup [CaReplaced, CaRetired], OfBackup;
-    before_a_retirement_and_a_new_cluster_key_with_the_latest_keys: [] backup [ClusterKey, CaReplaced, CaRetired], Latest;
-    between_a_new_ca_and_the_retirement: [CaReplaced] backup [CaRetired], OfBackup;
-    between_a_new_ca_and_the_retirement_with_the_latest_keys: [CaReplaced] backup [CaRetired], Latest;
-    before_a_second_rotation_with_the_latest_keys: [CaReplaced] backup [CaRetired, CaReplaced], Latest;
-    before_a_new_cluster_key: [] backup [ClusterKey], OfBackup;
-    before_a_new_address: [] backup [ControllerAddress], OfBackup;
-    before_a_new_gateway_key: [] backup [GatewayKey], OfBackup;
-    before_new_tokens: [] backup [Tokens], OfBackup;
+    before_a_new_ca_in_soak: [] backup [CaReplaced], OfBackup;
+    before_a_new_ca_with_the_latest_keys_in_soak: [] backup [CaReplaced], Latest;
+    before_a_retirement_in_soak: [] backup [CaReplaced, CaRetired], OfBackup;
+    before_a_retirement_and_a_new_cluster_key_with_the_latest_keys_in_soak: [] backup [ClusterKey, CaReplaced, CaRetired], Latest;
+    between_a_new_ca_and_the_retirement_in_soak: [CaReplaced] backup [CaRetired], OfBackup;
+    between_a_new_ca_and_the_retirement_with_the_latest_keys_in_soak: [CaReplaced] backup [CaRetired], Latest;
+    before_a_second_rotation_with_the_latest_keys_in_soak: [CaReplaced] backup [CaRetired, CaReplaced], Latest;
+    before_a_new_cluster_key_in_soak: [] backup [ClusterKey], OfBackup;
+    before_a_new_address_in_soak: [] backup [ControllerAddress], OfBackup;
+    before_a_new_gateway_key_in_soak: [] backup [GatewayKey], OfBackup;
+    before_new_tokens_in_soak: [] backup [Tokens], OfBackup;
 }

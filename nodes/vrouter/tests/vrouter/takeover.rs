@@ -18,7 +18,7 @@ use std::ffi::OsString;
 use std::path::Path;
 
 #[test]
-fn the_second_vrouter_takes_over() {
+fn the_second_vrouter_takes_over_in_soak() {
     run_scenario(None);
 }
 

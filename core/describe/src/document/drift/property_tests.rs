@@ -397,7 +397,7 @@ fn run_history(seed: u64, coverage: &mut Coverage, is_traced: bool) {
 }
 
 #[test]
-fn a_run_fails_or_makes_the_tenant_equal_to_the_files_and_loses_no_edit_at_scale() {
+fn a_run_fails_or_makes_the_tenant_equal_to_the_files_and_loses_no_edit_in_soak() {
     let seeds = if std::env::var_os("CVLAN_SOAK").is_some() { 300 } else { 18 };
     let mut coverage = Coverage::default();
     let failed = Vec::from_iter((0..seeds).filter(|seed| {

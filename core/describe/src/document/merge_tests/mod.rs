@@ -187,7 +187,7 @@ const RULE: &str = "old allow 22,80 from tag:a to any";
 const UNRELATED: &str = "+dns allow udp/53 from node:tv to node:web";
 
 #[test]
-fn an_indirect_edit_undoes_the_restriction_of_neither_side() {
+fn an_indirect_edit_undoes_the_restriction_of_neither_side_in_soak() {
     const OPEN: &str = "r allow tcp from any to any; service admin 22,3389; subnet lab 192.168.7.0/24; route 192.168.7.0/24 in";
     const DENY: &str = "+no deny admin from node:tv to node:web";
     const MEMBERS: &str =
@@ -586,7 +586,7 @@ fn a_random_merge_fails_or_keeps_what_either_side_took_away() {
 }
 
 #[test]
-fn a_random_merge_is_as_safe_after_the_log_is_trimmed() {
+fn a_random_merge_is_as_safe_after_the_log_is_trimmed_in_soak() {
     check_random_merges(Evidence::Ledger);
 }
 

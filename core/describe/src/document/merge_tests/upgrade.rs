@@ -158,13 +158,13 @@ fn an_edit_without_stored_versions_fails_a_plan_from_level_11_on() {
 }
 
 #[test]
-fn a_random_merge_is_as_safe_after_an_upgrade() {
+fn a_random_merge_is_as_safe_after_an_upgrade_in_soak() {
     check_random_merges(Evidence::Replay);
 }
 
 /// The whole log is the reference: without it, a plan neither refuses more nor is silent about less.
 #[test]
-fn lost_edits_stop_no_file_that_the_log_would_accept() {
+fn lost_edits_stop_no_file_that_the_log_would_accept_in_soak() {
     let seeds = if std::env::var_os("CVLAN_SOAK").is_some() { 1_500 } else { 80 };
     let mut failures = Vec::new();
     // In the last one, the file's version is a wrong guess of the replaced one.

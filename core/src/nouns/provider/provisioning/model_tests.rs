@@ -399,7 +399,7 @@ impl Model {
 }
 
 #[test]
-fn access_follows_the_directory_in_any_order() {
+fn access_follows_the_directory_in_any_order_in_soak() {
     for vendor in [Vendor::Entra, Vendor::Okta, Vendor::Keycloak] {
         for seed in 0..40 {
             assert_eq!(Model::new(vendor, seed).run(), Ok(()), "{vendor:?}, seed {seed}");

@@ -184,7 +184,7 @@ fn random_query(rng: &mut Rng) -> GraphQuery {
 }
 
 #[test]
-fn the_graph_agrees_with_explain_at_scale() {
+fn the_graph_agrees_with_explain_in_soak() {
     let mut base = random::base();
     let mut group = (*tenant_state().groups[&DBA]).clone();
     group.users.insert(user(0));
@@ -321,7 +321,7 @@ fn a_rule_has_the_fewest_edges_that_the_grouping_allows() {
 }
 
 #[test]
-fn ten_thousand_nodes_fit_the_budget_and_a_cut_is_reported() {
+fn ten_thousand_nodes_fit_the_budget_and_a_cut_is_reported_in_soak() {
     let mut state = tenant_state();
     let template = (*state.nodes[&node(3)]).clone();
     for n in 100..10_100 {

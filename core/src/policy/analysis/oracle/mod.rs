@@ -232,7 +232,7 @@ fn check_agreement(
 }
 
 #[test]
-fn every_analysis_agrees_with_a_visit_of_all_pairs_at_scale() {
+fn every_analysis_agrees_with_a_visit_of_all_pairs_in_soak() {
     let rounds = if std::env::var_os("CVLAN_SOAK").is_some() { 2_000 } else { 100 };
     let base = base_with_group();
     let mut outcomes = Outcomes::default();

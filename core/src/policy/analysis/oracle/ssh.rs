@@ -127,7 +127,7 @@ impl Visit {
 }
 
 #[test]
-fn ssh_analyses_agree_with_a_visit_of_all_pairs_at_scale() {
+fn ssh_analyses_agree_with_a_visit_of_all_pairs_in_soak() {
     let rounds = if std::env::var_os("CVLAN_SOAK").is_some() { 2_000 } else { 100 };
     let base = base_with_group();
     let mut outcomes = [0; 5];
@@ -203,7 +203,7 @@ fn an_ssh_difference_names_its_accounts_and_periods() {
 }
 
 #[test]
-fn ssh_rules_of_ten_thousand_nodes_with_five_thousand_owners_are_analysed() {
+fn ssh_rules_of_ten_thousand_nodes_with_five_thousand_owners_are_analysed_in_soak() {
     let mut tenant = tenant_state();
     let template = tenant.nodes[&node(1)].clone();
     for n in (0..10_000).map(|n| u128::from(FIRST_ADDED + n)) {

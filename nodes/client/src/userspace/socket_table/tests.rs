@@ -168,7 +168,7 @@ impl Network {
 }
 
 #[test]
-fn an_upload_keeps_the_rate_of_standard_tcp_on_a_lossy_link() {
+fn an_upload_keeps_the_rate_of_standard_tcp_on_a_lossy_link_in_soak() {
     const BYTES: usize = 4 << 20;
     // The link needs 0.7 s. At 1 % loss, the model of Mathis et al. gives Reno 1.5 MB/s, or 2.8 s.
     for (loss, seed, limit_ms) in [(0, 1, 1_000), (10, 1, 4_200), (10, 2, 4_200), (10, 3, 4_200)] {
@@ -215,7 +215,7 @@ fn is_aborted(socket: &SocketRef) -> bool {
 }
 
 #[test]
-fn a_full_table_drops_dead_connections_and_keeps_idle_ones() {
+fn a_full_table_drops_dead_connections_and_keeps_idle_ones_in_soak() {
     let mut network = Network::ipv4();
     let mut servers = Vec::new();
     while !network.hosts[1].table.is_full() {

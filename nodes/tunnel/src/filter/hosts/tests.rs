@@ -824,7 +824,7 @@ fn filters_peers_and_explanations_agree_across_failovers_seed_52_at_scale() {
 }
 
 #[test]
-fn filters_peers_and_explanations_agree_across_failovers_seed_53_at_scale() {
+fn filters_peers_and_explanations_agree_across_failovers_seed_53_in_soak() {
     check_random_history(53);
 }
 
