@@ -532,6 +532,24 @@ async fn only_a_transfer_by_the_current_leader_overrides_its_lease() {
     }
 }
 
+/// A leader of 0.7 is lost between the two steps of a change of voters.
+#[tokio::test(start_paused = true)]
+async fn the_next_leader_leaves_a_joint_configuration() {
+    let dir = tempfile::tempdir().unwrap();
+    let member = follower(&dir).await;
+    let vote = Vote::new_committed(3, 9);
+    let joint = openraft::Membership::new_with_defaults(vec![[1].into(), [1].into()], [9]);
+    let log_id = LogId { leader_id: vote.leader_id, index: 0 };
+    let body = put_entries(&[Entry { log_id, payload: Payload::Membership(joint) }]);
+    let request = Request::Append { vote: (&vote).into(), prev: None, commit: None };
+    assert_eq!(call(&mut introduced(&member).await, 1, request, &body).await, Response::Appended);
+
+    for sets in [2, 1] {
+        until_true("it applies the voters", || member.head().members.voters.len() == sets).await;
+    }
+    member.shutdown().await;
+}
+
 /// The member crashes after it has stored a snapshot, and before it has purged its log.
 #[tokio::test(start_paused = true)]
 async fn a_snapshot_replaces_a_shorter_log_of_a_later_term() {
