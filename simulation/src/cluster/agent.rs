@@ -11,7 +11,7 @@ use super::Cluster;
 use super::machine::RunningMember;
 use crate::runtime::{now_us, sleep_us};
 use cvlan_core::generator::Rng;
-use cvlan_core::id::{Checkpoint, CommandId, NodeId};
+use cvlan_core::id::{Checkpoint, CommandId, NodeId, Seq};
 use cvlan_core::node::{NodeCommand, Status};
 use cvlan_core::sync::network_map::node_view;
 use cvlan_core::sync::{Output, Session, SharedOutput, View, own_features};
@@ -32,6 +32,8 @@ const POLL_INTERVAL_US: u64 = 40_000;
 pub(super) struct AgentMap {
     pub(super) node: NodeId,
     have: Option<Checkpoint>,
+    /// The newest event whose revocations were applied ahead of the checkpoint.
+    revoked_through: Option<Seq>,
     own: Option<v1::Self_>,
     peers: BTreeMap<String, v1::Peer>,
 }
@@ -64,11 +66,12 @@ impl AgentMap {
         client.complete(&mut effect, self).ok()?.then_some(())?;
         match effect {
             Effect::Replace { checkpoint, own, peers, .. } => {
-                (self.have, self.own) = (Some(checkpoint), own);
+                (self.have, self.own, self.revoked_through) = (Some(checkpoint), own, None);
                 self.peers = peers.into_iter().map(|peer| (peer.node_id.clone(), peer)).collect();
             }
-            Effect::Patch { checkpoint, own, upserts, removed, .. } => {
+            Effect::Patch { checkpoint, own, upserts, removed, revoked_through, .. } => {
                 self.have = Some(checkpoint);
+                self.revoked_through = self.revoked_through.max(revoked_through.map(|it| it.seq));
                 self.own = own.or(self.own.take());
                 removed.iter().for_each(|id| drop(self.peers.remove(&id.to_string())));
                 self.peers.extend(upserts.into_iter().map(|peer| (peer.node_id.clone(), peer)));
@@ -261,9 +264,13 @@ impl Cluster {
         }
     }
 
-    /// The agent's map must equal a fresh full map of the same state.
+    /// The agent's map must equal a fresh full map of the same state. It may lack peers only if another
+    /// member has sent it revocations that this one has not applied yet.
     fn check_map(&self, agent: u64, up: &RunningMember, local: &AgentMap, head: &Head<State>) {
-        let Some(full_map) = self.full_map(local.node, head) else { return };
+        let Some(mut full_map) = self.full_map(local.node, head) else { return };
+        if local.revoked_through > Some(head.seq) {
+            full_map.peers.retain(|id, _| local.peers.contains_key(id));
+        }
         self.count(|c| c.increment("maps_checked"));
         if (&full_map.own, &full_map.peers) != (&local.own, &local.peers) {
             self.ledger.report_violation(format!(
