@@ -55,6 +55,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "Problem.drift",
         "ProviderEvent.kind.created",
         "ProviderEvent.kind.updated",
+        "PolicyChanged.acknowledged",
         "PolicyChanged.auto_approvers",
         "PolicyChanged.ssh",
         "PolicyChanged.ssh_edits",

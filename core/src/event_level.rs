@@ -8,7 +8,7 @@ use crate::auth::role::Role;
 use crate::auth::scope::FLOWS;
 use crate::event::{
     DETAILS_LEVEL, EDITS_LEVEL, FIRST_LEVEL, GATEWAYS_LEVEL, HISTORY_LEVEL, LEVEL_7, LEVEL_8,
-    LEVEL_9, LEVEL_10, LEVEL_11, LEVEL_12, LEVEL_13, SESSIONS_LEVEL,
+    LEVEL_9, LEVEL_10, LEVEL_11, LEVEL_12, LEVEL_13, LEVEL_14, SESSIONS_LEVEL,
 };
 use crate::nouns::noun_level;
 use crate::policy::rule::needs_level_8;
@@ -19,6 +19,16 @@ use cvlan_proto::v1::{node_event, presence_event, route_event, system_event, use
 /// The lowest log level that may contain this event.
 pub fn event_level_min(body: &Body) -> u32 {
     match body {
+        Body::Change(v1::ChangeEvent { kind: Some(v1::change_event::Kind::Applied(e)) })
+            if e.acknowledged.as_ref().is_some_and(|it| it.by_api_key.is_some()) =>
+        {
+            return LEVEL_14;
+        }
+        Body::Policy(v1::PolicyEvent { kind: Some(policy_event::Kind::Changed(e)) })
+            if e.acknowledged.is_some() || e.outlasts_rollback.is_some() =>
+        {
+            return LEVEL_14;
+        }
         Body::Group(v1::GroupEvent { kind: Some(v1::group_event::Kind::Updated(e)) })
             if e.claimed.is_some() =>
         {

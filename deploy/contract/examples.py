@@ -190,7 +190,8 @@ def change_accounts(admin: Client, api: Client, tenant: str, scoped: Callable[[s
 
 def delete_all(resources: Resources) -> None:
     api = resources.tenant
-    api.call("policySet", {"rules": [], "routers": "separate"})
+    base = {"revision": api.call("policyGet")["revision"]}
+    api.call("policySet", {"rules": [], "routers": "separate", "base": base})
     resources.owner.call("ownNodeDelete")
     for noun in ("zone", "name", "domain", "route", "node", "group", "token", "trust", "webhook", "gateway", "vrouter", "relay"):
         api.call(f"{noun}Delete")

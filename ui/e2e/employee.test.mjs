@@ -185,6 +185,8 @@ step("after a new route the owner replaces the outdated file, and only the new o
 });
 
 step("an imported policy needs a check of guessed users, and is applied with its groups", async () => {
+  const incident = { name: "incident", deny: ["all"], from: ["tag:guest"], to: ["any"] };
+  await api("PATCH", `${tenant}/policy`, { setRules: [incident] });
   await page.goto(`${controller.url}#/acme/~access`);
   await button("Import…").click();
   await page.getByLabel("Policy", { exact: true }).fill('{"acls": [');
@@ -203,6 +205,8 @@ step("an imported policy needs a check of guessed users, and is applied with its
   await page.getByText("rule acl-3 is omitted").waitFor();
   assert(await button("Import").isDisabled());
   await page.getByLabel("I have checked").check();
+  assert(await button("Import").isDisabled(), "the import replaces rules that were set by hand");
+  await page.getByLabel(/^Undo \d+ edit/).check();
   await axeCheck(page, "import-review", shot);
   await button("Import").click();
   await page.getByRole("dialog").waitFor({ state: "detached" });

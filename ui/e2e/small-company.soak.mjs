@@ -39,7 +39,7 @@ async function entriesAre(navigation, expected) {
 const upload = (lines) =>
   dialog()
     .getByLabel("CSV file")
-    .setInputFiles({ name: "users.csv", mimeType: "text/csv", buffer: Buffer.from(lines.join("\r\n")) });
+    .setInputFiles({ name: "users.csv", mimeType: "text/csv", buffer: Buffer.from(`${lines.join("\r\n")}\r\n`) });
 
 const staff = Array.from(
   { length: 60 },

@@ -269,6 +269,9 @@ export async function api(method, path, body, reason) {
     data: body,
     headers: { Authorization: `Bearer ${accessToken}`, ...(reason && { "Cvlan-Reason": encodeURIComponent(reason) }) },
   });
+  // A policy replaces the edits that its test has made.
+  const { drift } = method === "PUT" && response.status() === 409 && !body.overwrite ? await response.json() : {};
+  if (drift) return api(method, path, { ...body, overwrite: drift.edits.map(({ event }) => event) }, reason);
   assert(response.ok(), `${method} ${path}: ${response.status()} ${await response.text()}`);
   return response.headers()["content-type"]?.includes("json") ? response.json() : undefined;
 }

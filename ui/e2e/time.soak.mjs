@@ -263,7 +263,7 @@ step("a tenant's revert undoes only the selected revocations", async () => {
   assert.equal((await api("GET", `${tenant}/nodes/ci`)).status, "disabled");
 });
 
-step("a tenant's revert leaves a stolen device deleted, and keeps a plain deletion on request", async () => {
+step("a tenant's revert leaves a stolen device deleted, and undoes a plain deletion only on request", async () => {
   const [{ lastSeq }] = (await api("GET", `/log/changes?tenant=${slug}&limit=1`)).items;
   const dialog = page.getByRole("dialog");
   await page.goto(`${controller.url}#/${slug}/prod/scanner`);
@@ -276,12 +276,13 @@ step("a tenant's revert leaves a stolen device deleted, and keeps a plain deleti
 
   await page.goto(`${controller.url}#/${slug}/~events?at=${lastSeq}`);
   await page.getByRole("button", { name: "Revert all…" }).click();
+  await region("Edits that this undoes", dialog).getByText("reason: sold").waitFor();
+  assert(await dialog.getByRole("button", { name: "Revert" }).isDisabled());
+  await axeCheck(page, "time-overwrite", shot);
+  await dialog.getByLabel("Undo 1 edit").click();
   await dialog.getByLabel("Also undo the revocation of scanner").waitFor();
-  await region("Gives access back", dialog).getByText("reason: sold").waitFor();
-  await dialog.getByLabel("Keep the deletions").check();
-  await region("Not restored", dialog).getByText("reason: sold").waitFor();
   await dialog.getByRole("button", { name: "Revert" }).click();
   await dialog.waitFor({ state: "detached" });
   const { items } = await api("GET", `${tenant}/nodes`);
-  assert.deepEqual(items.map(({ name }) => name).sort(), ["ci", "db", "www"]);
+  assert.deepEqual(items.map(({ name }) => name).sort(), ["ci", "db", "printer", "www"]);
 });

@@ -40,7 +40,7 @@ Examples:
     },
     Page {
         path: "policy",
-        commands: "show allow deny disable enable delete who explain check preview apply ssh subnet",
+        commands: "show allow deny update disable enable delete who explain check preview apply ssh subnet",
         notes: "\
 Rules are unordered: a deny overrides every allow, and the rest is denied.
 Selectors: user:ann, group:dba, tag:db, node:web-1, subnet:lab, internet, any.
@@ -63,12 +63,12 @@ Examples:
     },
     Page {
         path: "plan",
-        options: "prune fail-on-drift overwrite strict-names max-lost max-gained undo-revocations accept-machines renumber replay out tenant output",
+        options: "prune overwrite max-lost max-gained undo-revocations accept-machines renumber replay out tenant output",
         ..Page::ALL
     },
     Page {
         path: "apply",
-        options: "prune fail-on-drift overwrite strict-names max-lost max-gained undo-revocations accept-machines renumber yes tenant reason",
+        options: "prune overwrite max-lost max-gained undo-revocations accept-machines renumber yes tenant reason",
         ..Page::ALL
     },
     Page { path: "provider create", options: PROVIDER_OPTIONS, ..Page::ALL },

@@ -192,6 +192,16 @@ fn command_output(output: std::process::Output) -> CommandOutput {
     }
 }
 
+/// The option that discards every edit of a test.
+pub fn overwrite_all() -> String {
+    format!("--overwrite={}", Vec::from_iter((1..100).map(|it| it.to_string())).join(","))
+}
+
+/// An export without the comments that name its edits.
+pub fn without_seen(export: &str) -> Vec<&str> {
+    export.lines().filter(|it| !it.starts_with("# cvlanctl: seen ")).collect()
+}
+
 /// Returns the cells of a table, split at two or more spaces.
 pub fn cells(table: &str) -> Vec<Vec<String>> {
     let cells = |line: &str| {

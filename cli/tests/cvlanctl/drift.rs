@@ -1,4 +1,4 @@
-//! The pipeline of docs/configuration-as-code.md, with `--fail-on-drift`.
+//! The pipeline of docs/configuration-as-code.md, and an administrator who applies by hand.
 
 use crate::common::{Controller, Shell};
 use crate::settings::{run, save};
@@ -10,7 +10,7 @@ policy:
   rules:
   - {name: ssh, allow: tcp/22, from: any, to: 'tag:web'}
 ";
-const PLAN: &str = "plan ./main.yaml --prune --fail-on-drift --out ./plan.json";
+const PLAN: &str = "plan ./main.yaml --prune --out ./plan.json";
 
 #[test]
 fn a_failure_names_the_edits_and_prints_lines_that_end_it() {
@@ -19,8 +19,8 @@ fn a_failure_names_the_edits_and_prints_lines_that_end_it() {
     shell.run("tenant create acme").ok();
     shell.run("context tenant acme").ok();
     save(&shell, "main.yaml", FILE);
-    run(&shell, "apply ./main.yaml --fail-on-drift --yes").ok();
-    shell.run("policy allow any tag:web tcp/2222 --name ssh --reason moved").ok();
+    run(&shell, "apply ./main.yaml --yes").ok();
+    shell.run("policy update ssh --ports tcp/2222 --reason moved").ok();
     shell.run("group update ops --description edited").ok();
 
     let failed = run(&shell, PLAN);
@@ -40,39 +40,65 @@ fn a_failure_names_the_edits_and_prints_lines_that_end_it() {
     // The printed lines are a whole file here.
     save(&shell, "main.yaml", failed.out.split_once("same name:").unwrap().1);
     run(&shell, PLAN).ok();
-    run(&shell, "apply ./plan.json --fail-on-drift --yes").ok();
+    run(&shell, "apply ./plan.json --fail-on-drift --strict-names --yes").ok();
     save(&shell, "main.yaml", FILE);
     assert_eq!(run(&shell, PLAN).exit, 3, "the files have agreed, so a commit may change both");
 }
 
 #[test]
-fn a_deleted_users_name_is_freed_by_the_whole_repository_and_not_by_one_file() {
+fn an_export_applies_at_once_and_no_file_or_revert_deletes_a_later_deny_rule() {
     let controller = Controller::start();
     let shell = Shell::admin(&controller);
     shell.run("tenant create acme").ok();
     shell.run("context tenant acme").ok();
-    let create = ["user", "create", "ann", "--role", "basic", "--password-stdin"];
-    shell.with_stdin(&create, "correct-horse-battery").ok();
-    std::fs::create_dir(shell.dir.path().join("acme")).unwrap();
-    let users = "users: {ann: {role: tenantadmin}}";
-    save(&shell, "acme/main.yaml", FILE);
-    save(&shell, "acme/users.yaml", users);
-    let apply = |files: &str| run(&shell, &format!("apply {files} --fail-on-drift --yes"));
-    apply("./acme").ok();
+    let policy = shell.run("policy allow any tag:web tcp/22 --name ssh").ok();
+    assert!(policy.out.contains("ssh"), "{policy:?}");
+    let moment = shell.run("policy show -o json").json()["revision"].as_str().unwrap().to_owned();
+    let export = shell.run("export").ok().out;
+    save(&shell, "main.yaml", export.replace("tcp/22", "tcp/2222"));
+    run(&shell, "export --out ./acme/").ok();
+    let section = std::fs::read_to_string(shell.dir.path().join("acme/policy.yaml")).unwrap();
+    save(&shell, "policy.yaml", section.replace("tcp/22", "tcp/2200"));
+    assert_eq!(run(&shell, "plan ./main.yaml").exit, 3);
+    run(&shell, "policy apply -f ./policy.yaml").ok();
+    run(&shell, "apply ./main.yaml --yes").ok();
 
-    shell.run("user delete ann --yes").ok();
-    apply("./acme/main.yaml").ok();
-    shell.with_stdin(&create, "correct-horse-battery").ok();
-    let stale = apply("./acme");
-    assert!(stale.exit == 1 && stale.err.contains("deleted user ann"), "{stale:?}");
+    shell.run("policy deny tag:ci any all --name incident").ok();
+    let event = shell.run("policy show -o json").json()["revision"].as_str().unwrap().to_owned();
+    for line in [
+        "apply ./main.yaml --yes",
+        "policy apply -f ./policy.yaml",
+        &format!("revert --to {moment} --yes"),
+        &format!("revert policy --to {moment} --yes"),
+    ] {
+        let failed = run(&shell, line);
+        assert!(failed.exit == 1 && failed.out.contains("incident"), "{line}: {failed:?}");
+        assert!(failed.err.contains(&event) && failed.err.contains("--overwrite"), "{failed:?}");
+    }
+    run(&shell, &format!("policy apply -f ./policy.yaml --overwrite {event}")).ok();
+    assert!(!shell.run("policy show").ok().out.contains("incident"));
+}
 
-    // A saved plan keeps what it was made from.
-    std::fs::remove_file(shell.dir.path().join("acme/users.yaml")).unwrap();
-    run(&shell, "plan ./acme --fail-on-drift --out ./plan.json").ok();
-    apply("./plan.json").ok();
-    save(&shell, "acme/users.yaml", users);
-    assert!(apply("./acme --input-label other").err.contains("deleted user ann"));
-    assert!(apply("./acme --strict-names").err.contains("deleted user ann"));
-    apply("./acme/main.yaml ./acme/users.yaml").ok();
-    assert_eq!(shell.run("user get ann -o json").json()["role"], "tenantadmin");
+#[test]
+fn a_rules_name_is_not_reused_and_a_timer_undoes_only_its_own_change() {
+    let controller = Controller::start();
+    let shell = Shell::admin(&controller);
+    shell.run("tenant create acme").ok();
+    shell.run("context tenant acme").ok();
+    let trial = "policy allow any tag:wiki tcp/443 --name trial";
+    shell.run(&format!("{trial} --confirm-within 5m")).ok();
+    for _ in 0..2 {
+        shell.run("policy deny tag:ci tag:db all --name db").ok();
+    }
+    for (line, code) in [
+        ("policy allow any tag:db tcp/443 --name db", "rule_exists"),
+        ("policy update trial --ports tcp/80", "policy_on_trial"),
+        (trial, "policy_on_trial"),
+    ] {
+        let refused = shell.run(line);
+        assert!(refused.exit == 1 && refused.err.contains(code), "{line}: {refused:?}");
+    }
+    shell.run("policy rollback").ok();
+    assert_eq!(shell.run("policy show -o name").ok().out, "within-cvlan\ndb\n");
+    shell.run("policy allow any tag:db tcp/443 --name db --replace").ok();
 }

@@ -55,7 +55,7 @@ fn a_change_has_only_the_warnings_that_it_causes() {
     let old =
         "rule old has no effect yet: from: tag:x matches no machine; to: tag:y matches no machine";
     assert_eq!(warnings(&shell, "policy allow tag:x tag:y 22 --name old"), [old]);
-    assert_eq!(warnings(&shell, "policy allow tag:x tag:y 23 --name old"), [old]);
+    assert_eq!(warnings(&shell, "policy allow tag:x tag:y 23 --name old --replace"), [old]);
 
     let tagged = shell.run("node tag web guest -o json").json();
     for line in

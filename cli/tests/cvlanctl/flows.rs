@@ -1,6 +1,6 @@
 //! `cvlanctl flows` and its switch, with machines that post their reports.
 
-use crate::common::{Controller, Shell, cells};
+use crate::common::{Controller, Shell, cells, overwrite_all};
 use cvlan_proto::v1::FlowRecord;
 use cvlan_testkit::{FlowReporter, flow_record};
 use std::collections::BTreeSet;
@@ -89,7 +89,7 @@ fn reading_needs_the_scope_and_the_switch_needs_both() {
     let controller = Controller::start();
     let admin = office(&controller);
     let file = admin.dir.path().join("office.yaml");
-    let apply = format!("apply {} --yes", file.display());
+    let apply = format!("apply {} --yes {}", file.display(), overwrite_all());
     std::fs::write(&file, "cvlans:\n  office: {flowLogs: on}\n").unwrap();
 
     for (name, rights, may_read, may_switch) in [
@@ -110,6 +110,8 @@ fn reading_needs_the_scope_and_the_switch_needs_both() {
     let switch = || admin.run("cvlan list --columns flow-logs --no-headers").ok().out;
     let exported = admin.run("export").ok().out;
     assert_eq!(switch().trim(), "on");
+    std::fs::write(&file, &exported).unwrap();
+    admin.run(&apply).ok();
     std::fs::write(&file, "cvlans:\n  office: {flowLogs: off}\n").unwrap();
     admin.run(&apply).ok();
     assert_eq!(switch().trim(), "");
@@ -118,6 +120,7 @@ fn reading_needs_the_scope_and_the_switch_needs_both() {
     assert_eq!(switch().trim(), "on");
 
     admin.run("cvlan update office --flow-logs off").ok();
-    admin.run(&format!("{apply} --keep-restrictions")).ok();
+    let stopped = admin.run(&format!("apply {} --yes", file.display()));
+    assert!(stopped.exit == 1 && stopped.err.contains("(drift)"), "{stopped:?}");
     assert_eq!(switch().trim(), "", "an outdated file resumed the recording");
 }

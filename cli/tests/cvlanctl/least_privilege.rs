@@ -1,6 +1,6 @@
 //! Replay, usage and suggestions, and the guide `docs/least-privilege.md` as it is printed.
 
-use crate::common::{Controller, Shell, cells};
+use crate::common::{Controller, Shell, cells, overwrite_all};
 use cvlan_proto::v1::FlowRecord;
 use cvlan_testkit::{FlowReporter, flow_record, http_client};
 use serde_json::{Value, json};
@@ -135,7 +135,7 @@ async fn a_plan_replays_changes_of_tags_and_counts_deleted_nodes() {
 
     let untagged = office.write("nodes.yaml", "nodes: {office/db: {tags: []}}");
     let saved = office.write("plan.json", "");
-    let plan = admin.run(&format!("plan {untagged} --out {saved}"));
+    let plan = admin.run(&format!("plan {untagged} --out {saved} {}", overwrite_all()));
     let rows = cells(&plan.out);
     let row = ["blocked", "web (deleted)", "-", "db", "tcp/5432", "8214"].map(String::from);
     assert!(rows.iter().any(|it| it.starts_with(&row)), "{plan:?}");

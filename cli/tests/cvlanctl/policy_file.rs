@@ -1,6 +1,6 @@
 //! A policy as a file that administrators save, edit and apply, and its named subnets.
 
-use crate::common::{CommandOutput, Controller, Shell, cells, wg_key};
+use crate::common::{CommandOutput, Controller, Shell, cells, overwrite_all, wg_key};
 use serde_json::json;
 
 const POLICY: &str = "\
@@ -49,7 +49,10 @@ fn a_saved_file_does_not_undo_a_later_change() {
     assert!(refused.contains("--force"), "{refused}");
     let preview = shell.with_stdin(&["policy", "preview", "-f", "-"], &edited).ok().err;
     assert!(preview.contains(lost), "{preview}");
-    let forced = apply(&shell, &edited, &["--force", "--confirm-within", "1h"]).ok().err;
+    let stopped = apply(&shell, &edited, &["--force"]);
+    assert!(stopped.exit == 1 && stopped.out.contains("- rule stolen"), "{stopped:?}");
+    let forced =
+        apply(&shell, &edited, &["--force", "--confirm-within", "1h", &overwrite_all()]).ok().err;
     assert!(forced.contains("warning: this change deleted deny rule stolen"), "{forced}");
     let confirmed = shell.run("policy confirm -o json").json();
     assert_eq!(confirmed["rules"][1]["allow"], json!(["tcp/9100"]));
@@ -101,7 +104,7 @@ fn named_subnets_are_set_used_and_deleted() {
     assert!(shell.run("policy show").ok().out.ends_with(&format!("\n\n{set}")));
 
     shell.run("policy subnet delete lan --yes").fails(1, "(subnet_in_use)");
-    apply(&shell, "rules: []", &[]).ok();
+    apply(&shell, "rules: []", &[&overwrite_all()]).ok();
     let who = |subnet: &str| shell.run(&format!("policy who {subnet} -o json")).ok().out;
     assert_eq!(who("lan"), who("subnet:lan"));
     assert_eq!(shell.run("policy subnet list -o name").ok().out, "lan\n");

@@ -130,23 +130,12 @@ fn a_revert_removes_only_its_revocation_and_enable_shows_the_others() {
 fn work_that_would_leave_more_access_is_reported() {
     let controller = Controller::start();
     let shell = office(&controller);
-    let apply = |ports: &str, from: &str| {
-        let file = format!(
-            "policy: {{rules: [{{name: dba, allow: [{ports}], from: [{from}], to: any}}]}}"
-        );
-        shell.with_stdin(&["apply", "-", "--yes", "--keep-restrictions"], &file)
-    };
-    apply("tcp/22", "'tag:app', 'tag:ci'").ok();
-    shell.run("policy allow tag:app,tag:ci any tcp/2222 --name dba").ok();
-    apply("tcp/22", "'tag:app', 'tag:ci'").ok();
-    apply("tcp/22", "'tag:app'").fails(1, "(change_conflict)");
-    apply("tcp/2222", "'tag:app'").ok();
-
     shell.run("policy deny 10.20.0.2 any all --name held").ok();
     let moved = shell.run("node update app --address 10.20.0.99");
     assert!(moved.err.contains("warning: rule held"), "{}", moved.err);
     moved.ok();
 
+    shell.with_stdin(&["apply", "-", "--yes"], &shell.run("export").ok().out).ok();
     let file = "{cvlans: {office: {ipv4: 10.20.0.0/23}}, policy: {rules: []}}";
     shell.with_stdin(&["apply", "-", "--yes", "--confirm-within", "10m"], file).ok();
     shell.run("cvlan update office --ipv4 10.20.0.0/22 --yes").ok();

@@ -27,9 +27,9 @@ fn a_stale_export_leaves_a_stolen_device_deleted_and_detects_a_first_domain() {
         ("apply ./a.yaml --yes --undo-revocations", 0, "Revocations that this undoes:"),
         ("plan ./a.yaml --prune", 0, ""),
         ("cvlan update office --self-service on", 0, ""),
-        ("plan ./a.yaml", 3, "selfService"),
+        ("plan ./a.yaml", 1, "selfService"),
         ("domain add corp.example --servers 10.1.1.53", 0, ""),
-        ("plan ./a.yaml --prune", 3, "corp.example"),
+        ("plan ./a.yaml --prune", 1, "corp.example"),
     ] {
         let output = run(&shell, line);
         assert!(output.exit == exit && output.out.contains(words), "{line}: {output:?}");

@@ -1,6 +1,6 @@
 //! Tests the `route` commands: subnet routers and exit nodes.
 
-use crate::common::{Controller, Shell, cells};
+use crate::common::{Controller, Shell, cells, without_seen};
 use cvlan_testkit::Machine;
 
 #[test]
@@ -112,5 +112,5 @@ fn a_route_names_the_rules_that_it_widens_and_the_files_that_need_it() {
     );
     shell.run("cvlan update office --device-ranges none").ok();
     shell.with_stdin(&["apply", "-", "--yes"], &export).ok();
-    assert_eq!(shell.run("export").ok().out, export);
+    assert_eq!(without_seen(&shell.run("export").ok().out), without_seen(&export));
 }

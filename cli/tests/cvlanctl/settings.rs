@@ -1,6 +1,6 @@
 //! `export`, `plan` and `apply`, with files as editors save them.
 
-use crate::common::{CommandOutput, Controller, Shell, wg_key};
+use crate::common::{CommandOutput, Controller, Shell, wg_key, without_seen};
 
 const SETTINGS: &str = "\
 cvlans:
@@ -120,5 +120,5 @@ domains:
     for resource in ["name print", "name *.apps.office.internal", "domain office/."] {
         shell.run(&format!("revert {resource} --to {moment} --yes")).ok();
     }
-    assert_eq!(shell.run("export").ok().out, exported);
+    assert_eq!(without_seen(&shell.run("export").ok().out), without_seen(&exported));
 }

@@ -172,7 +172,7 @@ fn a_widened_rule_is_found_with_its_author_and_reason() {
     shell.run("policy delete within-cvlan --yes").ok();
     shell.run("policy allow node:web node:db tcp/5432 --name app").ok();
     let narrow = shell.run("history --limit 1 -o name").ok().out.trim().to_owned();
-    shell.run("policy allow node:web node:db all --name app --reason debugging").ok();
+    shell.run("policy allow node:web node:db all --name app --replace --reason debugging").ok();
     shell.run("node rename db postgres").ok();
 
     let lines = |line: &str| shell.run(&format!("{line} --columns what --no-headers")).ok().out;

@@ -212,6 +212,8 @@ fn an_invitation_never_takes_over_an_existing_name_unasked() {
     shell.run("cvlan update office --self-service on").ok();
     assert!(!shell.run("user invite bob --reset").ok().err.contains("self-service"));
     shell.run("user invite bob --withdraw").ok();
+    let repeated = shell.run("user invite bob --withdraw");
+    assert!(repeated.exit == 1 && repeated.err.contains("user disable bob"), "{repeated:?}");
     assert!(!shell.run("user get bob").ok().out.contains("link-expires"));
 
     // The only tenant becomes that of the context.

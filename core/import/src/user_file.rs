@@ -186,6 +186,11 @@ pub fn read(text: &str, name_column: Option<&str>) -> Result<UserFile, String> {
     let is_bare = |at: usize| keys_of(cell(&header, at)).any(|key| key == "id");
     columns.id = columns.id.filter(|at| !is_bare(*at) || has_uuids(*at));
     columns.has_addresses = records.iter().any(|row| cell(row, columns.name).contains('@'));
+    if let Some(last) =
+        records.last().filter(|_| !text.trim_end_matches([' ', '\t']).ends_with('\n'))
+    {
+        columns.check_uncut(last)?;
+    }
     let (mut users, mut seen) = (Vec::new(), BTreeMap::new());
     for row in &records {
         row.check(delimiter, header.cells.len())?;
@@ -277,6 +282,19 @@ impl<'h> Columns<'h> {
         std::iter::once(self.name).chain(self.id).chain(states).chain(self.groups)
     }
 
+    /// A last row without a line break may be cut. That must not shorten its groups, or leave its state empty.
+    fn check_uncut(&self, row: &Row) -> Result<(), String> {
+        let is_open = |at: &usize| *at + 1 >= row.cells.len();
+        let states = self.states.iter().map(|(at, _)| *at).filter(|at| cell(row, *at).is_empty());
+        let Some(at) = states.chain(self.groups).find(is_open) else { return Ok(()) };
+        Err(format!(
+            "line {}: the file ends without a line break, so {} may be cut off; if the file is \
+             complete, end it with a line break",
+            row.line,
+            cell(self.header, at)
+        ))
+    }
+
     fn user(&self, row: &Row) -> Result<DirectoryUser, String> {
         let mut cells = row.cells.iter().enumerate();
         let is_stray = |(at, text): &(usize, &String)| {
@@ -357,6 +375,9 @@ impl<'h> Columns<'h> {
     }
 
     fn is_active(&self, row: &Row, at: usize, yes_is_active: bool) -> Result<bool, String> {
+        if at >= row.cells.len() {
+            return Err(format!("the row ends before {}; complete it", cell(self.header, at)));
+        }
         match cell(row, at).to_lowercase().replace('_', " ").as_str() {
             // In a column such as "Block sign in", it is the block that is enabled.
             "enabled" if !yes_is_active => Err(unclear_state(cell(self.header, at))),
@@ -397,6 +418,25 @@ mod tests {
         ] {
             assert_eq!(summary(text), "ada@x.org it+ops, bob@x.org suspended", "{text}");
         }
+    }
+
+    #[test]
+    fn a_cut_file_neither_enables_its_last_user_nor_changes_the_groups() {
+        for whole in [
+            "email,displayName,suspended\nada@x.org,Ada,\nzed@x.org,Zed Young,true\n",
+            "email,suspended,groups\nada@x.org,,\nzed@x.org,true,admins-readonly\n",
+        ] {
+            let last = read(whole, None).unwrap().users.pop().unwrap();
+            for end in whole.find("zed").unwrap() + 1..whole.len() {
+                if let Ok(mut cut) = read(whole.get(..end).unwrap(), None) {
+                    let user = cut.users.pop().unwrap();
+                    assert_eq!((user.suspended, &user.groups), (true, &last.groups), "{end}");
+                }
+            }
+        }
+        assert!(
+            read("email,name,suspended\nzed@x.org,Zed\n", None).unwrap_err().contains("line 2")
+        );
     }
 
     #[test]

@@ -6,7 +6,7 @@
 //!                                                                  └─ Rollback, Expire ─► ChangeRolledBack, the nouns' events
 //! ```
 //! A rollback leaves a field that was changed again. The rules are the exception: they are restored
-//! as a whole, so an edit of them either joins the pending change or is rejected.
+//! as a whole. Their author's edit with a timer joins the pending change, and `policy/carry_over.rs` keeps an edit without one.
 
 use super::dependency::Footprint;
 use super::repeat::is_repeat;
@@ -96,6 +96,7 @@ pub(super) fn start_timer(
             &mut fact.body
         {
             (change.confirm_by, has_rules) = (Some(timestamp(confirm_by_ms)), true);
+            change.outlasts_rollback = None;
         }
     }
     if has_rules {
@@ -116,9 +117,6 @@ pub(super) fn start_timer(
     }
     items.iter().try_for_each(|item| check_item(before, item))?;
     check_capacity(before, has_rules, items.len())?;
-    if has_rules && !items.is_empty() {
-        check_same_author(before, meta)?;
-    }
     let needs_trial = !items.is_empty();
     after.record(vec![pending_fact(before, ctx, confirm_by_ms, (has_rules, items))]);
     if needs_trial {
@@ -196,14 +194,14 @@ fn check_capacity(tenant: &TenantState, has_rules: bool, items: usize) -> Result
     Err(Rejection::conflict("pending_changes_full", detail))
 }
 
-/// A pending change has one author, whose deletion keeps the timer from restoring nodes and roles.
+/// A pending change has one author, so that nobody else's edit is rolled back with it.
 fn check_same_author(tenant: &TenantState, meta: &Meta) -> Result<(), Rejection> {
     let author = meta.actor.to_proto().id;
     let is_foreign = |it: &&PendingChange| it.actor.as_ref().is_some_and(|it| it.id != author);
     let Some(joined) = tenant.pending_rules_change().filter(is_foreign) else { return Ok(()) };
     let detail = format!(
         "change {} of another author edits the access rules, and is awaiting confirmation; \
-         confirm it or roll it back first",
+         repeat your edit without a timer, or first confirm that change or roll it back",
         joined.id
     );
     Err(Rejection::conflict(RULES_PENDING, detail))
@@ -250,7 +248,8 @@ pub(super) fn check_may_join(
     tenant: &TenantState,
 ) -> Result<(), Rejection> {
     let joined = tenant.pending_rules_change();
-    joined.map_or(Ok(()), |joined| check_permissions(state, meta, tenant.record.id, joined))
+    joined.map_or(Ok(()), |joined| check_permissions(state, meta, tenant.record.id, joined))?;
+    check_same_author(tenant, meta)
 }
 
 /// The newest later change that has to be rolled back before this one.

@@ -267,7 +267,7 @@ pub(super) fn is_named_by_timer(change_id: u64, entry: &Entry) -> bool {
             !entry.is_merged()
                 && (entry.timer == change_id || may_be_own && !is_earlier && !entry.is_repeat())
         }
-        false => entry.timer == change_id || may_be_own || is_earlier || !entry.is_revocation(),
+        false => entry.timer == change_id || may_be_own || is_earlier,
     }
 }
 

@@ -1,5 +1,5 @@
 //! Records which settings a command wrote last. It does not judge them: whether undoing an edit gives access depends on the
-//! rules at that time, so `settings/merge.rs` decides that.
+//! rules at that time, so `settings/restrictions.rs` decides that.
 
 use super::Observer;
 use super::level_9::edit_of;

@@ -1,4 +1,4 @@
-//! Stores with each edit the version that it replaced, because the log does not retain that for ever.
+//! Stores with each edit the version that it replaced. The versions are part of the state's digest.
 //!
 //! A *legacy* edit precedes feature level 11. It gets its versions from a replay, if the log still has it.
 
@@ -61,10 +61,9 @@ impl Entry {
 }
 
 impl Observer<'_> {
-    /// The versions with which a new edit starts; `None` if no plan asks for them.
+    /// The versions with which a new edit starts; `None` if its kind has none.
     pub(super) fn inherited_versions(&self, key: &EntryKey) -> Option<Box<v1::FormerVersions>> {
         let (kind, _) = Setting::parts_of(key)?;
-        // `settings/widening.rs` stands in for these.
         let is_widened =
             kind == "policy" || kind == "node" && matches!(key.detail.as_str(), "ipv4" | "ipv6");
         if self.level < LEVEL_11 || !is_widened && !STORED_KINDS.contains(&kind) {

@@ -20,7 +20,7 @@ use crate::state::ledger::{Entry, EntryKey, EntryKind, Ledger, Source};
 use crate::state::{Role, State, TenantState};
 use cvlan_proto::v1;
 use cvlan_proto::v1::event::Body;
-use cvlan_proto::v1::{Event, change_event, group_event};
+use cvlan_proto::v1::{Event, change_event, group_event, policy_event};
 use std::sync::Arc;
 
 use replay::observe_completion;
@@ -69,6 +69,11 @@ impl Observer<'_> {
         }
 
         let Some(body) = &self.event.body else { return };
+        if let Body::Policy(v1::PolicyEvent { kind: Some(policy_event::Kind::Changed(e)) }) = body
+            && let Some(references) = &e.acknowledged
+        {
+            self.observe_file(Some(references));
+        }
         if self.level >= LEVEL_10 {
             self.observe_edits(body);
         } else {
@@ -230,12 +235,7 @@ impl Observer<'_> {
         use change_event::Kind;
         let command = CommandId::of(&self.event.command_id);
         let source = match kind {
-            Kind::Applied(e) => {
-                Arc::make_mut(&mut self.ledger).outline =
-                    e.acknowledged.as_ref().map_or(0, |it| it.outline);
-                e.acknowledged.iter().flat_map(|it| &it.items).for_each(|it| self.acknowledge(it));
-                Source::File
-            }
+            Kind::Applied(e) => return self.observe_file(e.acknowledged.as_ref()),
             Kind::Reverted(_) => Source::Revert,
             Kind::RolledBack(_) => Source::Rollback,
             Kind::Pending(e) => {
@@ -247,6 +247,13 @@ impl Observer<'_> {
             Kind::Confirmed(_) => return,
         };
         Arc::make_mut(&mut self.ledger).change_set = Some((command, source));
+    }
+
+    fn observe_file(&mut self, references: Option<&v1::LedgerReferences>) {
+        Arc::make_mut(&mut self.ledger).outline = references.map_or(0, |it| it.outline);
+        references.iter().flat_map(|it| &it.items).for_each(|it| self.acknowledge(it));
+        let command = CommandId::of(&self.event.command_id);
+        Arc::make_mut(&mut self.ledger).change_set = Some((command, Source::File));
     }
 
     /// A file repeats a revocation, which may have ended since the plan. The key of a demotion has the file's role.

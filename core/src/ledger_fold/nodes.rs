@@ -1,7 +1,7 @@
 //! Records the revocations of nodes and their keys, and the names that are withheld from new machines.
 
 use super::Observer;
-use crate::event::{LEVEL_10, LEVEL_11};
+use crate::event::{LEVEL_10, LEVEL_11, LEVEL_14};
 use crate::id::{CvlanId, NodeId};
 use crate::nouns::node::app::{LOGGED_OUT, machine_entry};
 use crate::nouns::node::authorization::KEY_EXPIRED;
@@ -161,7 +161,9 @@ impl Observer<'_> {
                 ..self.entry(machine_entry(&app.machine_key, node.id))
             });
         }
-        if node.status != Status::Disabled || node.is_ephemeral() {
+        // A node that was restored as active still has the entries from before its deletion. They count again after a rollback.
+        let is_rollback = self.level >= LEVEL_14 && self.source() == Source::Rollback;
+        if node.status != Status::Disabled && !is_rollback || node.is_ephemeral() {
             self.lift_all(&node.id.text(), &[EntryKind::Disabled]);
         } else {
             self.store_revocations(&node.id.text(), EntryKind::Disabled);

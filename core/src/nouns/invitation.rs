@@ -74,6 +74,24 @@ pub(crate) fn invite(
     })
 }
 
+/// Fails without a link, because the caller would believe that the user is locked out.
+pub(crate) fn withdraw(user: &User) -> Result<v1::UserInvitationWithdrawn, Rejection> {
+    if user.invitation.is_some() {
+        return Ok(v1::UserInvitationWithdrawn { user_id: user.id.text() });
+    }
+    let cause = match (&user.identity, user.awaits_password()) {
+        (Some(_), _) => "logs in through an identity provider, which needs no link",
+        (None, true) => "has no open link",
+        (None, false) => "has no open link, and has a password already",
+    };
+    let detail = format!(
+        "user {0} {cause}, so nothing was withdrawn; to end the user's access, run `cvlanctl user \
+         disable {0}` or `cvlanctl user delete {0}`",
+        user.name
+    );
+    Err(Rejection::conflict("invitation_missing", detail))
+}
+
 pub fn check_lifetime(lifetime_s: u64) -> Result<(), Rejection> {
     if LIFETIME_S.contains(&lifetime_s) {
         return Ok(());

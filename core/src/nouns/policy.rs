@@ -17,18 +17,19 @@ use crate::crypto::cluster_key::Secret;
 use crate::effects::{Effects, EventOrigin};
 #[cfg(feature = "test-support")]
 use crate::event::timestamp;
-use crate::event::{Fact, LEVEL_11, Stamp, check_revision};
+use crate::event::{Fact, LEVEL_11, LEVEL_14, Stamp, check_revision};
 use crate::id::{Key, NodeId, Seq, TenantId};
 use crate::machine::{Context, Unreadable};
 use crate::meta::Meta;
 use crate::noun::{Noun, not_nestable};
 use crate::nouns::node::NodeCommand;
+use crate::policy::carry_over::carry_over;
 #[cfg(feature = "test-support")]
 use crate::policy::draft::Draft;
 #[cfg(feature = "test-support")]
 use crate::policy::names::Names;
 use crate::policy::own_name;
-use crate::policy::rollback::{policy_fact, roll_back_rules, rules_are_pending};
+use crate::policy::rollback::{depends_on_pending, policy_fact, roll_back_rules};
 use crate::policy::rule::{
     PendingRules, Policy, RULES_MAX, SERVICES_MAX, TESTS_MAX, needs_level_11,
 };
@@ -255,10 +256,17 @@ impl Noun for PolicyCommand {
                 check_invariants(tenant_state, &policy.with(change))
                     .map_err(|fault| Rejection::conflict(EDITED, format!("{fault}; try again")))?;
                 let is_change = *change != v1::PolicyChanged::default();
-                if is_change && policy.pending.is_some() && change.confirm_by.is_none() {
-                    return Err(rules_are_pending());
+                let pending =
+                    policy.pending.as_ref().filter(|_| is_change && change.confirm_by.is_none());
+                if let Some(pending) = pending {
+                    if ctx.level < LEVEL_14 {
+                        return Err(depends_on_pending("the rules"));
+                    }
+                    let carried = carry_over(&pending.before, &policy, &policy.with(change));
+                    carried.dependency.map_or(Ok(()), |it| Err(depends_on_pending(&it)))?;
                 }
-                is_change.then(|| change.clone())
+                let outlasts_rollback = pending.map(|_| true);
+                is_change.then(|| v1::PolicyChanged { outlasts_rollback, ..change.clone() })
             }
             Self::Expire { .. } => expiry_change(tenant_state, ctx.present_ms()),
             Self::Tested { .. } | Self::Confirm { .. } => return Err(not_nestable()),
@@ -285,7 +293,13 @@ impl Noun for PolicyCommand {
     fn apply(state: &mut State, stamp: Stamp, tenant: TenantId, event: &v1::PolicyEvent) {
         let Some(tenant) = state.tenant_mut(tenant) else { return };
         if let Some(Kind::Changed(change)) = &event.kind {
-            let mut policy = tenant.policy().with(change);
+            let current = tenant.policy();
+            let mut policy = current.with(change);
+            if let Some(pending) = current.pending.as_ref().filter(|_| change.outlasts_rollback()) {
+                let before = carry_over(&pending.before, &current, &policy).confirmed;
+                policy.pending =
+                    Some(Arc::new(PendingRules { before, until_ms: pending.until_ms }));
+            }
             (policy.updated_ms, policy.revision, policy.edited) =
                 (stamp.time_ms, stamp.seq, stamp.seq);
             let published_names = tenant.publishes_own_names();
@@ -351,7 +365,7 @@ impl Noun for PolicyCommand {
     }
 
     fn updated_tenant(&self) -> Option<TenantId> {
-        // An edit of the rules joins their pending change, or is rejected.
+        // `carry_over` covers an edit of the rules.
         match self {
             Self::Change { .. }
             | Self::Tested { .. }

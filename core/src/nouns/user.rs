@@ -474,9 +474,7 @@ impl Noun for UserCommand {
             }
             Self::WithdrawInvitation { tenant, id } => {
                 let user = supported_user(state, meta, *tenant, *id)?;
-                let withdrawn = v1::UserInvitationWithdrawn { user_id: id.text() };
-                let withdrawn = fact(*tenant, Kind::InvitationWithdrawn(withdrawn));
-                Ok(Vec::from_iter(user.invitation.is_some().then_some(withdrawn)))
+                Ok(vec![fact(*tenant, Kind::InvitationWithdrawn(invitation::withdraw(user)?))])
             }
             Self::AcceptInvitation { id, secret_hash, password_hash } => {
                 let user = self_or_managed_user(state, meta, *id)?;

@@ -5,6 +5,7 @@
 //!                               └─► PolicyChanged: added and removed rules
 //! ```
 
+mod edit;
 mod inheritance;
 mod older_denies;
 mod ssh;
@@ -189,6 +190,7 @@ impl Draft {
         let mut parser = RuleParser::new(names, &policy.services, &subnets, now_ms);
         let expires_in_ms = expires_in_seconds.saturating_mul(1000);
         let expires_ms = (expires_in_ms > 0).then(|| now_ms.saturating_add(expires_in_ms));
+        let may_replace = request.replace.unwrap_or(true);
         for request in set_rules {
             let is_new = request.name.is_empty();
             let mut request = request.clone();
@@ -205,6 +207,9 @@ impl Draft {
             if let Some(existing) = repeated.min_by_key(|it| it.is_disabled) {
                 rule.name = existing.name.clone();
             }
+            if let Some(existing) = rules.iter().find(|it| !may_replace && it.name == rule.name) {
+                check_repeats(("rule", "policy"), &request, &rule, existing, now_ms)?;
+            }
             parser.current.complete(&mut rule, &request);
             match rules.iter_mut().find(|existing| existing.name == rule.name) {
                 Some(existing) => *existing = Arc::new(rule),
@@ -220,7 +225,7 @@ impl Draft {
             add_rule(&mut rules, rule, now_ms)?;
         }
         parser.current.check_renames(remove_rules)?;
-        edit_rules(&mut rules, &request.edit_rules)?;
+        parser.edit_rules(&mut rules, &request.edit_rules)?;
         check_count("rules", rules.len(), RULES_MAX)?;
         let (services, tests) = (policy.services.clone(), policy.tests.clone());
         let (routers, tag_owners) = (policy.routers, policy.tag_owners.clone());
@@ -390,25 +395,31 @@ fn parse_description(text: &str) -> Result<Arc<str>, FieldError> {
     Ok(text.into())
 }
 
-fn edit_rules(rules: &mut [Arc<Rule>], edits: &[v1::PolicyRuleEdit]) -> Result<(), Rejection> {
-    check_count("rules", edits.len(), RULES_MAX)?;
-    for v1::PolicyRuleEdit { name, description, disabled } in edits {
-        let rule = rules.iter_mut().find(|rule| *rule.name == **name);
-        let rule = Arc::make_mut(rule.ok_or_else(|| rule_not_found(name))?);
-        rule.is_disabled = disabled.unwrap_or(rule.is_disabled);
-        if let Some(text) = description {
-            rule.description = parse_description(text).map_err(|it| it.named("rule", name))?;
-        }
-    }
-    Ok(())
-}
-
 /// Returns true if a requested rule equals an existing one, apart from its name and the fields that it omits.
 fn repeats(request: &v1::PolicyRule, rule: &Rule, existing: &Rule) -> bool {
     (rule.effect, &rule.ports, &rule.pairs, rule.until_ms)
         == (existing.effect, &existing.ports, &existing.pairs, existing.until_ms)
         && request.disabled.is_none_or(|it| it == existing.is_disabled)
         && (request.description.is_none() || rule.description == existing.description)
+}
+
+/// Rejects a rule that would replace a different, live one. `command` is that of cvlanctl for such rules.
+fn check_repeats(
+    (noun, command): (&str, &str),
+    request: &v1::PolicyRule,
+    rule: &Rule,
+    existing: &Rule,
+    now_ms: u64,
+) -> Result<(), Rejection> {
+    if !existing.is_live(now_ms) || repeats(request, rule, existing) {
+        return Ok(());
+    }
+    let name = &rule.name;
+    let detail = format!(
+        "{noun} {name} exists, and differs from this one; choose another name, change its fields with \
+         `cvlanctl {command} update {name}`, or pass --replace"
+    );
+    Err(Rejection::conflict("rule_exists", detail))
 }
 
 /// Adds a rule unless its name is in use. An expired rule that awaits removal frees its name.
@@ -636,13 +647,20 @@ impl<'r> RuleParser<'r> {
         if !except.is_empty() {
             check_list(except_field, except, "")?;
         }
-        let read = |field: &'static str, texts: &[String]| -> Result<Vec<Selector>, FieldError> {
-            let is_source = matches!(field, "from" | "except");
-            let selector = |text: &String| self.selector(text, is_source);
-            let all = texts.iter().map(selector).collect::<Result<Vec<_>, String>>();
-            all.map_err(|message| FieldError::in_list(field, message))
-        };
-        Ok(End { any_of: read(field, any_of)?, except: read(except_field, except)? })
+        Ok(End {
+            any_of: self.selectors(field, any_of)?,
+            except: self.selectors(except_field, except)?,
+        })
+    }
+
+    fn selectors(
+        &self,
+        field: &'static str,
+        texts: &[String],
+    ) -> Result<Vec<Selector>, FieldError> {
+        let is_source = matches!(field, "from" | "except");
+        let all = texts.iter().map(|text| self.selector(text, is_source));
+        all.collect::<Result<_, String>>().map_err(|message| FieldError::in_list(field, message))
     }
 }
 

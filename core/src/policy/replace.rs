@@ -63,12 +63,16 @@ struct Unmatched<'p> {
 }
 
 impl<'r> Replacement<'r> {
+    /// The revision that the request is an edit of. That of another tenant is ignored.
+    pub fn base(&self) -> Option<&'r v1::PolicyBase> {
+        let base = self.request.base.as_ref();
+        base.filter(|it| it.tenant_id.is_empty() || it.tenant_id == self.tenant.text())
+    }
+
     /// Rejects an edit of an earlier revision, unless it equals the current policy.
     pub fn check_base(&self) -> Result<(), Rejection> {
-        let Self { tenant, request, before, after, .. } = *self;
-        let is_own =
-            |base: &&v1::PolicyBase| base.tenant_id.is_empty() || base.tenant_id == tenant.text();
-        let Some(base) = request.base.as_ref().filter(is_own) else { return Ok(()) };
+        let Self { before, after, .. } = *self;
+        let Some(base) = self.base() else { return Ok(()) };
         if base.revision == before.revision.0 {
             return Ok(());
         }
@@ -139,19 +143,10 @@ impl<'r> Replacement<'r> {
         list_names("subnet", &names.map(String::as_str).collect::<Vec<_>>())
     }
 
-    /// Warnings for a preview: the expired rules, and the reasons for which the request itself
-    /// would be rejected.
+    /// Warnings for a preview: the expired rules, and an outdated revision.
     pub fn preview_warnings(&self) -> Vec<String> {
         let stale = self.check_base().err().map(|rejection| rejection.detail);
-        let is_blocked = self.before.pending.is_some()
-            && self.request.confirm_within_seconds == 0
-            && self.before != self.after;
-        let blocked = is_blocked.then(|| {
-            "another change is awaiting confirmation, so this change would be rejected without a \
-             rollback timer; add a timer, or confirm or roll back the pending change first"
-                .to_owned()
-        });
-        [self.skipped(), stale, blocked].into_iter().flatten().collect()
+        [self.skipped(), stale].into_iter().flatten().collect()
     }
 
     fn skipped(&self) -> Option<String> {

@@ -5,6 +5,7 @@
 
 use crate::event::Fact;
 use crate::id::TenantId;
+use crate::policy::carry_over::carry_over;
 use crate::policy::draft::Draft;
 use crate::policy::rule::Policy;
 use crate::rejection::Rejection;
@@ -13,20 +14,26 @@ use cvlan_proto::v1::{self, PolicyChanged, event::Body, policy_event};
 /// The released values of `trial_end`.
 const CONFIRMED: &str = "kept";
 const ROLLED_BACK: &str = "taken_back";
-/// The code that rejects an edit of the rules without a timer, while they await confirmation.
+/// The code that rejects an edit of the rules which conflicts with the change that awaits confirmation.
 pub(crate) const RULES_PENDING: &str = "policy_on_trial";
 
-pub(crate) fn policy_fact(tenant: TenantId, change: PolicyChanged) -> Fact {
+pub fn policy_fact(tenant: TenantId, change: PolicyChanged) -> Fact {
     let kind = Some(policy_event::Kind::Changed(change));
     Fact { tenant, body: Body::Policy(v1::PolicyEvent { kind }) }
 }
 
-/// Without this rejection, another user's edit would confirm the pending change or be rolled back
-/// with it.
-pub(crate) fn rules_are_pending() -> Rejection {
-    let detail = "another change to the access rules is awaiting confirmation; confirm it or roll it \
-         back first. An edit with a rollback timer can join that change, but a revert cannot";
+/// `part` is what the edit shares with the pending change, such as `rule web`.
+pub fn depends_on_pending(part: &str) -> Rejection {
+    let detail = format!(
+        "this edit depends on {part} in a change that is awaiting confirmation; confirm that change or roll it back first"
+    );
     Rejection::conflict(RULES_PENDING, detail)
+}
+
+/// The rejection of an edit without a timer, if it depends on the change that awaits confirmation.
+pub fn dependency_on_pending(before: &Policy, after: &Policy) -> Option<Rejection> {
+    let carried = carry_over(&before.pending.as_ref()?.before, before, after);
+    carried.dependency.map(|it| depends_on_pending(&it))
 }
 
 /// `None` if no change awaits confirmation.

@@ -98,16 +98,6 @@ impl<'s> Subject<'s> {
         Self { cvlan: node.cvlan, machine: Some(machine), external: None }
     }
 
-    /// A machine that does not exist yet, and that would join these groups.
-    pub(crate) fn joining(tenant: &TenantState, node: &'s Node, groups: &[GroupId]) -> Self {
-        let mut machine = Machine::new(tenant, node);
-        for list in [&mut machine.groups, &mut machine.restricting_groups] {
-            list.extend(groups);
-            list.sort_unstable();
-        }
-        Self { cvlan: node.cvlan, machine: Some(machine), external: None }
-    }
-
     /// An external address that `carrier` forwards to. That is one of [`Topology::carriers`], or a standby router.
     pub fn external(
         tenant: &'s TenantState,

@@ -189,32 +189,6 @@ impl<'s> Outlook<'s> {
         }
     }
 
-    /// Returns true if undoing the change of a route, or of a part of the policy, would give access.
-    pub fn takes_access(&self, item: &ResourceChange) -> bool {
-        match ResourceKind::parse(&item.kind) {
-            Some(ResourceKind::Rule) => {
-                self.rules.get(&item.id).is_some_and(|[old, new]| self.is_wider_rule(new, old))
-            }
-            Some(ResourceKind::SshRule) => self
-                .ssh_rules
-                .get(&item.id)
-                .is_some_and(|[old, new]| self.is_wider_ssh_rule(new, old)),
-            Some(ResourceKind::Route) => {
-                item.action == Action::Delete.as_str()
-                    || item.fields.iter().any(|it| it.field == "inbound" && it.before == ["true"])
-            }
-            Some(kind) if kind.is_policy() && kind != ResourceKind::Policy => {
-                let mut inverse = item.clone();
-                inverse
-                    .fields
-                    .iter_mut()
-                    .for_each(|it| std::mem::swap(&mut it.before, &mut it.after));
-                !self.grants_of(&inverse).parts.is_empty()
-            }
-            _ => false,
-        }
-    }
-
     pub fn usage_of(&self, term: &Term) -> Usage {
         self.terms.get(term).copied().unwrap_or_default()
     }

@@ -5,14 +5,12 @@ use crate::machine::Context;
 use crate::meta::Meta;
 use crate::rejection::Rejection;
 use crate::settings::address_rules::{check_kept_addresses, check_range_rules};
-use crate::settings::baselines::Merge;
 use crate::settings::diff::diff;
 use crate::settings::execute::execute;
 use crate::settings::resource::Lookup;
 use crate::settings::revocation_fields::is_revocation_field;
 use crate::settings::scratch::Scratch;
 use crate::settings::step::OnConflict;
-use crate::settings::surplus::Surplus;
 use crate::state::State;
 use cvlan_proto::v1;
 use cvlan_proto::v1::{ChangeNote, ResourceChange};
@@ -24,12 +22,6 @@ pub struct Plan {
     pub items: Vec<ResourceChange>,
     pub notes: Vec<ChangeNote>,
     pub basis: v1::ChangeBasis,
-    /// The plan must not be applied until each of these is explained.
-    pub surpluses: Vec<Surplus>,
-    /// Nor until this has passed `check_merge`.
-    pub merge: Option<Box<Merge>>,
-    /// The write must also keep the edits that follow the plan: see [`Merge::of_later_edits`].
-    pub keeps_restrictions: bool,
 }
 
 impl Plan {

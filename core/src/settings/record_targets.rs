@@ -1,16 +1,13 @@
 //! The targets of a DNS record in the tenant's zone can obtain certificates, so the removal of one is a restriction.
 
-use crate::dns::{DnsName, NameKind, TARGETS_MAX};
+use crate::dns::{DnsName, NameKind};
 use crate::id::{CvlanId, NameId, NodeId};
-use crate::rejection::Rejection;
 use crate::settings::fields::ResourceKind;
 use crate::settings::grants::Part;
 use crate::settings::resource::new_value;
 use crate::state::TenantState;
 use crate::state::ledger::{Entry, Setting};
 use cvlan_proto::v1::{FieldChange, ResourceChange};
-use std::collections::BTreeSet;
-use std::net::IpAddr;
 use std::sync::Arc;
 
 /// The field of a record that lists its targets.
@@ -66,46 +63,4 @@ pub(super) fn target_edit<'t>(
 fn is_target(tenant: &TenantState, cvlan: CvlanId, name: &DnsName, target: &str) -> bool {
     let record = tenant.names.find(cvlan, NameKind::Record, name);
     record.is_some_and(|record| record.targets().any(|it| it == target))
-}
-
-/// Leaves these targets of a record as they are, and keeps the rest of its change.
-pub(super) fn keep_targets(change: &mut ResourceChange, kept: &BTreeSet<String>) {
-    for targets in change.fields.iter_mut().filter(|it| it.field == TARGETS) {
-        targets.after.retain(|it| !kept.contains(it));
-        targets.after.extend(targets.before.iter().filter(|it| kept.contains(*it)).cloned());
-        // A longer list would be skipped, together with its removals.
-        targets.after.truncate(TARGETS_MAX);
-        // The order of `NameEntry::targets`.
-        targets.after.sort_by_cached_key(|it| (it.parse::<IpAddr>().ok(), it.clone()));
-    }
-    change.fields.retain(|it| it.before != it.after);
-}
-
-/// Refuses the `result` of a plan if it has a target that a command has removed since `planned`.
-pub fn check_later_target_removals(
-    planned: &TenantState,
-    current: &TenantState,
-    result: &TenantState,
-) -> Result<(), Rejection> {
-    let is_later =
-        |edit: &&Arc<Entry>| planned.ledger.get(&edit.key).is_none_or(|it| it.seq < edit.seq);
-    for record in result.names.records() {
-        for node in result.entitled_nodes(record) {
-            let id = node.id.text();
-            if let Some(edit) =
-                target_edit(current, record.cvlan, &record.name, &id).filter(is_later)
-                && !is_target(current, record.cvlan, &record.name, &id)
-            {
-                let detail = format!(
-                    "this plan lets {} obtain certificates for {}, but a later command ({}) \
-                     removed that node from the DNS record. Nothing was applied; plan again",
-                    node.name,
-                    record.name.labels(),
-                    edit.origin(false)
-                );
-                return Err(Rejection::conflict("change_conflict", detail));
-            }
-        }
-    }
-    Ok(())
 }

@@ -3,7 +3,6 @@
 use crate::id::TenantId;
 use crate::machine::Context;
 use crate::rejection::Rejection;
-use crate::settings::baselines::{Merge, MergeInput};
 use crate::settings::fields::{Action, ResourceKind};
 use crate::settings::plan::Plan;
 use crate::settings::resource::{Lookup, TenantRevert, new_value};
@@ -216,19 +215,6 @@ pub fn plan_revert(
         Reviewer { verdict: &|it| intent.verdict(it), shows_authors: intent.shows_authors };
     let mut plan = Review::of(lookup, wanted.clone(), reviewer).plan;
     let mut notes = plan.reduce(now, context, tenant, on_conflict)?;
-    if intent.keeps_restrictions {
-        plan.keeps_restrictions = true;
-        plan.merge = Merge::of(&MergeInput {
-            state: now,
-            context,
-            tenant,
-            wanted: &wanted,
-            on_conflict,
-            reviewed: plan.to_set(),
-            named: intent.events.clone(),
-            shows_authors: intent.shows_authors,
-        })?;
-    }
     let wanted_nodes = wanted.iter().filter(|it| it.kind == ResourceKind::Node.as_str());
     let wanted_owners =
         BTreeMap::from_iter(wanted_nodes.map(|it| (it.id.as_str(), new_value(it, "owner"))));

@@ -1,23 +1,20 @@
-//! Compares a change set with the ledger. Files, reverts and rollbacks all pass here, and differ only in what they name.
+//! Compares a change set with the revocations in the ledger. Files, reverts and rollbacks all pass here, and differ only in
+//! what they name.
 //!
 //! ```text
-//!  change set ─► the revocations and edits that it would undo ─► kept? ─► yes ─► that part is left out, with a note
-//!                                                                      └─► no ─► a revocation is listed in the set
+//!  change set ─► the revocations that it would undo ─► kept? ─► yes ─► that part is left out, with a note
+//!                                                            └─► no ─► the revocation is listed in the set
 //! ```
 
 use crate::id::{NodeId, UserId};
 use crate::nouns::device::wg_key_parse;
 use crate::nouns::node::revocation::ResultingNode;
-use crate::rejection::Rejection;
 use crate::settings::fields::{Action, ResourceKind};
-use crate::settings::grants::{Outlook, Part};
-use crate::settings::merge::{Conflict, conflicting_edits};
+use crate::settings::grants::Part;
 use crate::settings::plan::Plan;
-use crate::settings::record_targets::{TARGETS, keep_targets};
 use crate::settings::resource::{Lookup, new_value};
 use crate::settings::revocation_fields::{RevocationField, restate_revocations};
 use crate::settings::step::note;
-use crate::settings::surplus::Surplus;
 use crate::state::ledger::{Entry, EntryKind};
 use crate::state::{Role, Status};
 use base64::Engine as _;
@@ -27,20 +24,13 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// Maximum number of notes about restrictions. Each revocation has its note.
-const RESTRICTION_NOTES_MAX: usize = 1_000;
-
-/// The way out of every conflict with a restriction. Omitting the option instead would also undo unrelated restrictions.
-pub const RESTRICTION_REMEDY: &str = "To accept the edits, run `cvlanctl export` and apply the \
-    unedited file with --keep-restrictions --prune. Then make your change in that file";
-
-/// Refuses a change set that cannot keep a restriction.
-pub fn restriction_conflict(finding: &str) -> Rejection {
-    let detail = format!("{finding}. Nothing was applied. {RESTRICTION_REMEDY}");
-    Rejection::conflict("change_conflict", detail)
+/// An entry of the ledger, and the part of a change that would undo it.
+pub(super) struct Conflict {
+    pub entry: Arc<Entry>,
+    pub part: Part,
 }
 
-/// What a change set does about an entry that it would undo.
+/// What a change set does about a revocation that it would undo.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
     Keep,
@@ -58,7 +48,6 @@ pub struct Intent {
     pub undoes_all: bool,
     /// The nodes and users whose revocations are undone.
     pub subjects: BTreeSet<String>,
-    pub keeps_restrictions: bool,
     /// The caller may list users.
     pub shows_authors: bool,
 }
@@ -71,16 +60,9 @@ pub struct Reviewer<'r> {
 }
 
 impl Intent {
-    /// Reads the fields `undoRevocations` and `keepRestrictions`, and validates `refuseUnchecked`.
-    pub fn parse(
-        undone: Option<cvlan_proto::StringList>,
-        keeps_restrictions: bool,
-        refuses_unchecked: bool,
-    ) -> Result<Self, &'static str> {
-        if refuses_unchecked && !keeps_restrictions {
-            return Err("`refuseUnchecked` requires `keepRestrictions`");
-        }
-        let mut intent = Self { keeps_restrictions, ..Self::default() };
+    /// Reads the field `undoRevocations`.
+    pub fn parse(undone: Option<cvlan_proto::StringList>) -> Result<Self, &'static str> {
+        let mut intent = Self::default();
         for text in Vec::from(undone.unwrap_or_default()) {
             match text.parse::<uuid::Uuid>() {
                 Ok(id) => intent.subjects.extend([id.to_string()]),
@@ -93,17 +75,14 @@ impl Intent {
         Ok(intent)
     }
 
+    #[cfg(feature = "test-support")]
     pub fn naming_all() -> Self {
-        Self { events: 0..u64::MAX, ..Self::default() }
+        Self { events: 0..u64::MAX, undoes_all: true, ..Self::default() }
     }
 
     pub fn verdict(&self, entry: &Entry) -> Verdict {
-        let is_undone = match entry.is_revocation() {
-            true => self.undoes_all || self.subjects.contains(&entry.key.subject),
-            false => !self.keeps_restrictions,
-        };
-        let names_all = self.events == Self::naming_all().events;
-        let is_named = names_all || self.events.contains(&entry.seq.0) && !entry.is_merged();
+        let is_undone = self.undoes_all || self.subjects.contains(&entry.key.subject);
+        let is_named = self.events.contains(&entry.seq.0) && !entry.is_merged();
         match (is_named, is_undone) {
             (true, _) => Verdict::Named,
             (false, true) => Verdict::Undo,
@@ -112,7 +91,7 @@ impl Intent {
     }
 }
 
-/// The revocations and the deletions of nodes that a change would undo. `change/revoked.rs` checks the result again.
+/// The revocations that a change would undo. `change/revoked.rs` checks the result again.
 pub(super) fn undone_revocations(lookup: Lookup<'_>, item: &ResourceChange) -> Vec<Conflict> {
     let entries = match ResourceKind::parse(&item.kind) {
         _ if item.action == Action::Delete.as_str() => Vec::new(),
@@ -132,7 +111,7 @@ pub(super) fn undone_revocations(lookup: Lookup<'_>, item: &ResourceChange) -> V
         };
         Conflict { entry, part }
     };
-    entries.into_iter().map(conflict).collect()
+    entries.into_iter().filter(|it| it.is_revocation()).map(conflict).collect()
 }
 
 fn resulting_node(lookup: Lookup<'_>, item: &ResourceChange) -> Option<ResultingNode> {
@@ -165,7 +144,7 @@ fn undone_by_user(lookup: Lookup<'_>, item: &ResourceChange) -> Vec<Arc<Entry>> 
 /// A plan, and what its review has found.
 pub struct Review {
     pub plan: Plan,
-    /// The entries that the items would have undone, each with its verdict.
+    /// The revocations that the items would have undone, each with its verdict.
     pub contested: Vec<(Verdict, Arc<Entry>)>,
 }
 
@@ -173,11 +152,10 @@ impl Review {
     /// Edits the items so that the entries stay which the reviewer keeps. Other items may depend on what is left out: see
     /// [`Plan::reduce`].
     pub fn of(lookup: Lookup<'_>, items: Vec<ResourceChange>, reviewer: Reviewer<'_>) -> Self {
-        let outlook = Outlook::new(lookup, &items);
         let mut review = Self { plan: Plan::default(), contested: Vec::new() };
         let mut absent = BTreeSet::new();
         for mut item in items {
-            review.edit_item(&outlook, &mut item, reviewer);
+            review.edit_item(lookup, &mut item, reviewer);
             if !item.fields.is_empty() {
                 review.plan.items.push(item);
             } else if item.action == Action::Create.as_str()
@@ -187,40 +165,24 @@ impl Review {
             }
         }
 
-        let plan = &mut review.plan;
-        plan.items.retain_mut(|item| omit_absent_nodes(item, &absent));
-        let restrictions = plan.notes.extract_if(.., |it| it.code.starts_with("restriction"));
-        let restrictions = truncate(restrictions.collect());
-        plan.notes.extend(restrictions);
+        review.plan.items.retain_mut(|item| omit_absent_nodes(item, &absent));
         review
     }
 
-    fn edit_item(
-        &mut self,
-        outlook: &Outlook<'_>,
-        item: &mut ResourceChange,
-        reviewer: Reviewer<'_>,
-    ) {
-        let lookup = outlook.lookup;
+    fn edit_item(&mut self, lookup: Lookup<'_>, item: &mut ResourceChange, reviewer: Reviewer<'_>) {
         restore_last_owner(lookup, item);
         restate_revocations(lookup, item);
-        let mut conflicts = undone_revocations(lookup, item);
-        conflicts.extend(conflicting_edits(outlook, item));
+        let conflicts = undone_revocations(lookup, item);
         let is_kept = |it: &&Conflict| (reviewer.verdict)(&it.entry) == Verdict::Keep;
         if conflicts.is_empty() {
             return;
         }
-        let original = item.clone();
         let (kept, undone): (Vec<_>, Vec<_>) = conflicts.iter().partition(is_kept);
         withhold(lookup, item, kept.iter().copied());
         let is_outlasted = |it: &Conflict| {
             it.entry.key.kind.is_repeatable() && kept.iter().any(|kept| kept.part == it.part)
         };
         remove_revocations(lookup, item, undone.iter().copied().filter(|it| is_outlasted(it)));
-        if let Some(edit) = kept.iter().find(|it| it.part == Part::Whole) {
-            let surplus = Surplus::find(outlook, &original, &edit.entry, reviewer.shows_authors);
-            self.plan.surpluses.extend(surplus);
-        }
 
         let mut noted = BTreeSet::new();
         for conflict in &conflicts {
@@ -230,7 +192,7 @@ impl Review {
             if verdict != Verdict::Keep && item.fields.is_empty() {
                 continue;
             }
-            if verdict != Verdict::Keep && entry.is_revocation() {
+            if verdict != Verdict::Keep {
                 self.plan.basis.undone.push(entry.seq.0);
             }
             let has_note = match verdict {
@@ -240,11 +202,8 @@ impl Review {
                 // The caller may know only one of them.
                 Verdict::Named => undone.len() > 1 && undone.iter().any(|it| it.entry.is_repeat()),
             };
-            // The members that one command changed share a note.
-            let field = Some(&conflict.part).filter(|it| matches!(it, Part::Field(_)));
-            if has_note && noted.insert((entry.seq, entry.key.kind, field)) {
-                let shown = if entry.key.kind == EntryKind::Edited { &original } else { &*item };
-                self.plan.notes.push(describe(shown, conflict, verdict, reviewer.shows_authors));
+            if has_note && noted.insert((entry.seq, entry.key.kind)) {
+                self.plan.notes.push(describe(item, conflict, verdict, reviewer.shows_authors));
             }
         }
     }
@@ -267,15 +226,6 @@ fn remove_revocations<'c>(
         let events = Vec::from_iter(own.map(|it| it.seq.to_string()));
         item.fields.extend((!events.is_empty()).then(|| field.removal(events)));
     }
-}
-
-pub(super) fn truncate(mut notes: Vec<ChangeNote>) -> Vec<ChangeNote> {
-    let omitted = notes.len().saturating_sub(RESTRICTION_NOTES_MAX);
-    notes.truncate(RESTRICTION_NOTES_MAX);
-    if let Some(last) = notes.last_mut().filter(|_| omitted > 0) {
-        last.detail += &format!("; {omitted} more restrictions are not shown");
-    }
-    notes
 }
 
 /// A restored node gets its last owner, and so stays cut off if that user is disabled. No option changes that.
@@ -303,7 +253,6 @@ fn withhold<'c>(
         action == Some(Action::Create)
             && lookup.tenant.nodes.contains_key(&NodeId::of(&entry.key.subject))
     };
-    let mut members = BTreeSet::new();
     for Conflict { entry, part } in kept {
         match (entry.key.kind, part) {
             (EntryKind::Disabled, _) if is_restore || is_move(entry) => {
@@ -314,22 +263,14 @@ fn withhold<'c>(
                     item.fields.clear();
                 }
             }
-            (_, Part::Member { member, .. }) if action != Some(Action::Delete) => {
-                members.insert(member.clone());
-            }
-            (kind, Part::Field(field))
-                if action == Some(Action::Update) || kind == EntryKind::Edited =>
-            {
+            (kind, Part::Field(field)) if action == Some(Action::Update) => {
                 item.fields.retain(|it| it.field != *field);
                 item.record.take_if(|_| kind == EntryKind::KeyReplaced);
             }
             _ => item.fields.clear(),
         }
     }
-    match ResourceKind::parse(&item.kind) {
-        Some(ResourceKind::Name) => keep_targets(item, &members),
-        _ => omit_members(item, &members),
-    }
+    item.fields.retain(|it| !it.before.is_empty() || !it.after.is_empty());
 }
 
 fn set_value(item: &mut ResourceChange, field: &str, value: &str) {
@@ -352,17 +293,13 @@ fn restore_last_key(lookup: Lookup<'_>, item: &mut ResourceChange) -> Option<()>
     Some(())
 }
 
-fn omit_members(item: &mut ResourceChange, ids: &BTreeSet<String>) {
-    for field in item.fields.iter_mut().filter(|it| it.is_set) {
-        field.before.retain(|id| !ids.contains(id));
-        field.after.retain(|id| !ids.contains(id));
-    }
-    item.fields.retain(|it| !it.before.is_empty() || !it.after.is_empty());
-}
-
 /// A node that stays deleted joins no group, and gets no route. Returns false if nothing is left of the item.
 fn omit_absent_nodes(item: &mut ResourceChange, absent: &BTreeSet<String>) -> bool {
-    omit_members(item, absent);
+    for field in item.fields.iter_mut().filter(|it| it.is_set) {
+        field.before.retain(|id| !absent.contains(id));
+        field.after.retain(|id| !absent.contains(id));
+    }
+    item.fields.retain(|it| !it.before.is_empty() || !it.after.is_empty());
     !item.fields.is_empty() && !absent.contains(new_value(item, "via"))
 }
 
@@ -405,88 +342,17 @@ pub(super) fn describe(
              deleted",
             "the node is created without its last owner",
         ),
-        EntryKind::Demoted => (
+        _ => (
             "the user was demoted, and keeps the lower role",
             "the user was demoted, and gets the higher role back",
         ),
-        EntryKind::Edited
-            if *part == Part::Whole
-                && item.action == Action::Create.as_str()
-                && !entry.key.detail.is_empty() =>
-        {
-            (
-                "this resource is not created again, because it would lack a restriction that \
-                 an earlier command had added",
-                "this change recreates the resource without a restriction that an earlier command \
-                 had added, which may give access",
-            )
-        }
-        _ => describe_edit(item, part),
     };
-    let (code, text) = match (entry.is_revocation(), verdict == Verdict::Keep) {
-        (true, true) => ("revocation_kept", kept),
-        (true, false) => ("revocation_undone", undone),
-        (false, true) => ("restriction_kept", kept),
-        (false, false) => ("restriction_undone", undone),
+    let (code, text) = match verdict {
+        Verdict::Keep => ("revocation_kept", kept),
+        Verdict::Undo | Verdict::Named => ("revocation_undone", undone),
     };
-    let (field, text) = match part {
-        Part::Field(field) if !entry.is_revocation() => {
-            (field.as_str(), format!("`{field}` {text}"))
-        }
-        Part::Field(field) => (field.as_str(), text.to_owned()),
-        Part::Member { field, .. } => ("", text.replace("MEMBERS", field)),
-        Part::Whole => ("", text.to_owned()),
-    };
-    let mut note = note(item, field, code, &format!("{text}; {}", entry.origin(shows_author)));
+    let field = if let Part::Field(field) = part { field.as_str() } else { "" };
+    let note = note(item, field, code, &format!("{text}; {}", entry.origin(shows_author)));
     // `undoRevocations` takes this id.
-    if entry.is_revocation() {
-        note.id.clone_from(&entry.key.subject);
-    }
-    note
-}
-
-/// The texts for a restriction that is kept, and for one that is undone.
-fn describe_edit(item: &ResourceChange, part: &Part) -> (&'static str, &'static str) {
-    let is_added = |member| item.fields.iter().any(|it| it.is_set && it.after.contains(member));
-    let is_target = |member| item.fields.iter().any(|it| it.before.contains(member));
-    match (part, Action::parse(&item.action)) {
-        (Part::Member { field, member }, _) if field == TARGETS && is_target(member) => (
-            "this DNS record keeps a target that an earlier command added in place of another",
-            "this change removes a target that an earlier command added to this DNS record",
-        ),
-        (Part::Member { field, .. }, _) if field == TARGETS => (
-            "an earlier command removed a target from this DNS record. The target is not added \
-             again, because it could then obtain certificates",
-            "a target that an earlier command removed from this DNS record is added again, \
-             and can obtain certificates",
-        ),
-        (Part::Member { member, .. }, _) if is_added(member) => (
-            "MEMBERS that an earlier command removed are not added again",
-            "MEMBERS that a command removed are added again",
-        ),
-        (Part::Member { .. }, _) => (
-            "MEMBERS that an earlier command added are kept, because removing them could give \
-             access",
-            "MEMBERS that a command added are removed, which may give access",
-        ),
-        (Part::Field(_), _) => (
-            "keeps the value that an earlier command set",
-            "was set by an earlier command, and this change overwrites it",
-        ),
-        (Part::Whole, Some(Action::Create)) => (
-            "an earlier command deleted this resource, so it is not created again",
-            "an earlier command deleted this resource, and this change creates it again",
-        ),
-        (Part::Whole, Some(Action::Delete)) => (
-            "this resource is not deleted, because an earlier command used it to restrict access",
-            "this change deletes a resource that an earlier command used to restrict access, so \
-             access may widen",
-        ),
-        (Part::Whole, _) => (
-            "this resource is not changed, because that would undo a restriction from an earlier \
-             command",
-            "an earlier command edited this resource, and this change overwrites that edit, \
-             which may give access",
-        ),
-    }
+    ChangeNote { id: entry.key.subject.clone(), ..note }
 }

@@ -415,9 +415,20 @@ impl Ledger {
         self.pinned.len()
     }
 
-    /// Returns true once a document was applied with `failOnDrift`.
+    /// Returns true once a document has stood for the tenant's files.
     pub fn has_pipeline(&self) -> bool {
         self.drift.as_ref().is_some_and(|it| it.has_pipeline)
+    }
+
+    /// Whether an API key or a trust has applied the files. `None` until their first apply at feature level 14.
+    pub fn is_applied_by_api_key(&self) -> Option<bool> {
+        self.drift.as_ref()?.is_applied_by_api_key
+    }
+
+    /// The event in which a user of this name was last deleted, from feature level 13.
+    pub fn deletion_of_user(&self, name: &str) -> Option<u64> {
+        let edits = self.of_kind(&format!("drift:user/deleted:{name}#"), EntryKind::Drifted);
+        edits.last()?.key.detail.parse().ok()
     }
 
     pub(crate) fn drifted_count(&self) -> usize {

@@ -130,8 +130,8 @@ pub fn set_disabled(w: &World, name: &str, is_disabled: bool) -> Command {
     let edits = if is_ssh { &mut request.edit_ssh } else { &mut request.edit_rules };
     edits.push(v1::PolicyRuleEdit {
         name: name.to_owned(),
-        description: None,
         disabled: Some(is_disabled),
+        ..Default::default()
     });
     update_command(w, &request).unwrap()
 }

@@ -1,4 +1,5 @@
 /** API errors (RFC 9457, `application/problem+json`). */
+import type { Drift } from "../gen/cvlan/v1/drift";
 import type { Problem as ProblemBody, ProblemLocation } from "../gen/cvlan/v1/user";
 
 export class Problem extends Error {
@@ -13,6 +14,8 @@ export class Problem extends Error {
     readonly retryAfter: number | undefined = undefined,
     /** The item of the request that is invalid. */
     readonly location: ProblemLocation | undefined = undefined,
+    /** The edits that have stopped a plan. */
+    readonly drift: Drift | undefined = undefined,
   ) {
     super(detail || title);
     this.name = "Problem";
@@ -31,7 +34,7 @@ export async function problemRead(response: Response): Promise<Problem> {
       const title = body.title || `HTTP ${response.status}`;
       const detail = detailShown(body.detail || "");
       const location = body.location && { ...body.location, message: detailShown(body.location.message) };
-      return new Problem(response.status, body.code || "unknown", title, detail, retryAfter, location);
+      return new Problem(response.status, body.code || "unknown", title, detail, retryAfter, location, body.drift);
     }
   }
   return new Problem(

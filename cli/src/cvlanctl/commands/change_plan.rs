@@ -6,26 +6,20 @@ use crate::commands::policy::query::print_preview;
 use crate::commands::policy::replay::print_replay;
 use crate::failure::Failure;
 use crate::output::diff::diff_lines;
-use crate::output::print::{Format, document, is_interactive, lines, print_message, sanitize};
-use crate::output::prompt::ask_yes_no;
+use crate::output::print::{Format, document, lines, print_message, sanitize};
 use clap::Args;
 use cvlan_core::name::plural;
-use cvlan_core::settings::{Action, RESTRICTION_REMEDY};
+use cvlan_core::settings::Action;
 use cvlan_proto::{StringList, v1};
 use serde_json::json;
 
 const REVOCATION_KEPT: &str = "revocation_kept";
 const REVOCATION_UNDONE: &str = "revocation_undone";
-const RESTRICTION_KEPT: &str = "restriction_kept";
-const RESTRICTION_UNDONE: &str = "restriction_undone";
-const RESTRICTION_UNCHECKED: &str = "restriction_unchecked";
 
 /// The notes that are listed apart, each code with its heading.
-const HEADINGS: [(&str, &str); 4] = [
+const HEADINGS: [(&str, &str); 2] = [
     (REVOCATION_KEPT, "Revocations that stay:"),
-    (RESTRICTION_KEPT, "Restrictions that stay:"),
     (REVOCATION_UNDONE, "Revocations that this undoes:"),
-    (RESTRICTION_UNDONE, "Restrictions that this undoes:"),
 ];
 
 /// What a change may give back.
@@ -35,13 +29,6 @@ pub struct Safeguards {
     /// and give demoted users their former roles
     #[arg(long)]
     undo_revocations: bool,
-    /// Keep manual edits (by command or in the web UI) that took access away, such as a new deny rule, or that
-    /// turned flow logs on or off
-    #[arg(long)]
-    keep_restrictions: bool,
-    /// Fail instead of warning if a manual edit from before version 0.5 is too old to check
-    #[arg(long, requires = "keep_restrictions")]
-    refuse_unchecked: bool,
     /// Fail if more than N pairs of nodes gain access
     #[arg(long, value_name = "N")]
     pub max_gained: Option<u64>,
@@ -52,42 +39,14 @@ impl Safeguards {
     pub fn undo_revocations(self) -> Option<StringList> {
         self.undo_revocations.then(|| vec!["all".to_owned()].into())
     }
-
-    pub fn keep_restrictions(self) -> Option<bool> {
-        self.keep_restrictions.then_some(true)
-    }
-
-    pub fn refuse_unchecked(self) -> Option<bool> {
-        self.refuse_unchecked.then_some(true)
-    }
 }
 
 /// Returns true if the tenant would still differ from what was asked.
 pub fn keeps_anything(plan: &v1::ChangePlan) -> bool {
     plan.notes.iter().any(|note| {
-        [
-            REVOCATION_KEPT,
-            RESTRICTION_KEPT,
-            "name_unaccepted",
-            "owner_differs",
-            "route_withdrawn",
-            "rule_disabled",
-        ]
-        .contains(&note.code.as_str())
+        [REVOCATION_KEPT, "name_unaccepted", "owner_differs", "route_withdrawn", "rule_disabled"]
+            .contains(&note.code.as_str())
     })
-}
-
-/// Asks on a terminal about the restrictions that the plan undoes. Returns true if they are to stay.
-pub fn ask_to_keep_restrictions(plan: &v1::ChangePlan, may_ask: bool) -> Result<bool, Failure> {
-    let undone: Vec<_> = plan.notes.iter().filter(|note| note.code == RESTRICTION_UNDONE).collect();
-    if undone.is_empty() || !may_ask || !is_interactive() {
-        return Ok(false);
-    }
-    print_message(
-        "This would undo earlier changes that restricted access, or turned flow logs on or off:",
-    );
-    undone.iter().for_each(|note| print_message(&note_line(note)));
-    Ok(!ask_yes_no("undo them too")?)
 }
 
 fn lines_without_heading(notes: &[v1::ChangeNote]) -> Vec<String> {
@@ -112,26 +71,6 @@ fn print_notes(notes: &[v1::ChangeNote]) -> Result<(), Failure> {
 pub fn print_plan(global: &Global, plan: &v1::ChangePlan) -> Result<(), Failure> {
     print_changes(global, plan)?;
     let count = |code| plan.notes.iter().filter(|note| note.code == code).count();
-    if let count @ 1.. = count(RESTRICTION_UNDONE) {
-        let is_revert = plan.reverts.is_some() || plan.to.is_some();
-        let option = if is_revert { "--keep-restrictions" } else { "--fail-on-drift" };
-        print_message(&format!(
-            "warning: this undoes {} set by an earlier command; add {option} to prevent that",
-            plural(count, "restriction")
-        ));
-    }
-    if let count @ 1.. = count(RESTRICTION_KEPT) {
-        print_message(&format!(
-            "warning: {} kept, so part of this change is left out. {RESTRICTION_REMEDY}",
-            plural(count, "restriction")
-        ));
-    }
-    if count(RESTRICTION_UNCHECKED) > 0 {
-        print_message(
-            "warning: an earlier command is too old to check, so the result may allow access that \
-             you meant to remove; review the plan, or add --refuse-unchecked to fail instead",
-        );
-    }
     if let count @ 1.. = count(REVOCATION_UNDONE) {
         print_message(&format!(
             "warning: this undoes {}, so revoked nodes, keys or users may get their access \

@@ -3,7 +3,8 @@
 use crate::Global;
 use crate::api::client::Client;
 use crate::clock::{moment, rfc_3339};
-use crate::commands::change_plan::{Safeguards, ask_to_keep_restrictions, print_plan};
+use crate::commands::change_plan::{Safeguards, print_plan};
+use crate::commands::settings::drift::{self, Overwrite};
 use crate::failure::Failure;
 use crate::output::print::{Format, is_interactive, print_message, sanitize};
 use crate::output::prompt::confirm;
@@ -35,6 +36,8 @@ Examples:
   cvlanctl revert 4711 --yes --max-lost 0     only if no node loses access
 
 The command prints its plan, and then asks. Without a terminal it only prints, unless you add --yes.
+A revert of the tenant or the policy fails if it would give back access that a later change took away. \
+Name those changes with --overwrite.
 A revert is a new change, which can be reverted too. Lines that start with ! name what is not restored \
 exactly. Tokens, API keys, passwords, deleted users and the secrets of sites are never restored.
 
@@ -51,13 +54,15 @@ pub struct Revert {
     /// Restore the settings of this moment: an event number, a time, or an age such as 2h
     #[arg(long, value_name = "MOMENT", value_parser = moment)]
     to: Option<String>,
-    /// With EVENT: also revert fields that a later change has edited, which discards that edit
+    /// With EVENT: also discard later edits of its fields
     #[arg(long, conflicts_with = "to")]
     force: bool,
     /// With --to: also delete resources that were created after that moment, except enrolled machines. Newer rules
     /// are always deleted
     #[arg(long, requires = "to")]
     prune: bool,
+    #[command(flatten)]
+    overwrite: Overwrite,
     #[command(flatten)]
     safeguards: Safeguards,
     /// Refuse the revert if more than N pairs of nodes lose access
@@ -73,14 +78,11 @@ pub struct Revert {
 
 impl Revert {
     pub async fn run(self, global: &Global) -> Result<(), Failure> {
-        let mut request = self.request()?;
+        let request = self.request()?;
         let client = &mut Client::open(global)?;
         let t = &*client.select_tenant(global).await?;
-        let mut plan = client.call(ChangeRevert { t }, &request).await?.message;
-        if ask_to_keep_restrictions(&plan, !self.yes && !self.dry_run)? {
-            request.keep_restrictions = Some(true);
-            plan = client.call(ChangeRevert { t }, &request).await?.message;
-        }
+        let explain = |failure| drift::report(global, &self.overwrite.events(), failure);
+        let plan = client.call(ChangeRevert { t }, &request).await.map_err(explain)?.message;
         let applies = !plan.changes.is_empty() && !self.dry_run && (self.yes || is_interactive());
         // A script gets one document: the result, or the plan if nothing is applied.
         let prints_result =
@@ -129,8 +131,7 @@ impl Revert {
             max_lost,
             max_gained: self.safeguards.max_gained,
             undo_revocations: self.safeguards.undo_revocations(),
-            keep_restrictions: self.safeguards.keep_restrictions(),
-            refuse_unchecked: self.safeguards.refuse_unchecked(),
+            overwrite: self.overwrite.events(),
             dry_run: true,
             ..Default::default()
         };

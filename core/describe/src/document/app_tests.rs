@@ -79,9 +79,9 @@ fn a_cvlan_gets_the_clients_ranges_without_their_own_addresses() {
         w.code(create(3, json!({"name": "a", "ipv6Cidr": "fd01::/64"}))),
         "app_range_invalid"
     );
-    w.level = 8;
+    let level = std::mem::replace(&mut w.level, 8);
     assert!(w.when(cvlan_core::Actor::System, set_apps(true)).is_err() && !w.state.has_apps());
-    w.level = 9;
+    w.level = level;
 
     let file = json!({"cvlans": {"a": {"apps": true}, "b": {"apps": true, "ipv6": "auto"}}});
     w.apply_document(&request(file, &[]));

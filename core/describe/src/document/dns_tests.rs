@@ -211,8 +211,7 @@ fn a_user_gains_no_record_by_taking_the_name_of_its_target() {
     world.assert_rejected_at(json!({"names": names}), "node_not_found", "names.net/wiki.to");
     let listed = |entry: Value| request(json!({"nodes": {"net/web": entry}, "names": names}), &[]);
     for entry in [json!({}), json!({"owner": "bob"})] {
-        world.apply_document(&listed(entry));
-        assert!(world.exported().names.is_empty());
+        assert_eq!(world.drift(&listed(entry)).len(), 1);
     }
     world.apply_document(&listed(json!({"owner": "ann"})));
     assert_eq!(targets(&world, "net/wiki"), ["web"]);

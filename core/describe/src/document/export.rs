@@ -98,6 +98,7 @@ pub fn export(state: &State, tenant: &TenantState, shows_users: bool) -> v1::Set
         servers: (!tenant.server_decisions.is_empty()).then(|| server_settings(tenant)),
         users: users.collect(),
         policy: Some(policy_settings(&Names { state, tenant, policy: &policy, shows_users })),
+        seen: None,
     }
 }
 
@@ -279,7 +280,8 @@ pub(super) fn seen_of_node(tenant: &TenantState, node: &Node) -> Option<u64> {
 }
 
 pub(super) fn seen_of_user(tenant: &TenantState, user: &User) -> Option<u64> {
-    demotions_of(tenant, user).last().map(|it| it.seq.0)
+    let demotion = demotions_of(tenant, user).last().map(|it| it.seq.0);
+    demotion.max(tenant.ledger.deletion_of_user(&user.name))
 }
 
 fn demotions_of(tenant: &TenantState, user: &User) -> Vec<Arc<Entry>> {

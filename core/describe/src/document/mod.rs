@@ -17,10 +17,9 @@ mod dns_tests;
 mod drift;
 mod entries;
 mod export;
-#[cfg(test)]
-mod merge_tests;
 mod network;
 mod nodes;
+mod overwritable;
 mod path;
 mod planner;
 mod policy;
@@ -39,17 +38,20 @@ mod switch_tests;
 #[cfg(test)]
 pub(crate) mod tests;
 
+pub use drift::check_revert;
 pub use export::export;
+pub use overwritable::{seen_edits, seen_section};
 pub use path::Section;
+pub use planner::Author;
 
 use crate::document::planner::Planner;
 use cvlan_core::id::TenantId;
 use cvlan_core::machine::Context;
+use cvlan_core::policy::draft::Draft;
 use cvlan_core::rejection::Rejection;
 use cvlan_core::settings::drift::{adopt_new_devices, adopt_older_edits};
-use cvlan_core::settings::{Intent, Lookup, Merge, MergeInput, OnConflict, Plan};
+use cvlan_core::settings::{Lookup, Plan, diff};
 use cvlan_core::state::State;
-use cvlan_core::state::ledger::outline_of;
 use cvlan_proto::v1;
 use std::collections::BTreeSet;
 use uuid::Uuid;
@@ -70,43 +72,30 @@ impl From<Rejection> for PlanError {
 
 /// Computes the change set that gives the tenant the document's settings. It checks no permission to write.
 ///
-/// `shows_users` is false if the caller may not list users. New resources get consecutive ids from the random `first_id`.
+/// New resources get consecutive ids from the random `first_id`.
 pub fn plan(
     state: &State,
     context: &Context,
     tenant: TenantId,
     request: &v1::ApplyRequest,
-    shows_users: bool,
+    author: Author,
     first_id: Uuid,
 ) -> Result<Plan, PlanError> {
     let settings = request.settings.as_ref().ok_or_else(|| {
         path::invalid("the request has no `settings`; GET tenants/{t}/settings shows the format")
     })?;
     let pruned = prune::parse_sections(&request.prune)?;
-    let overwritable = drift::parse_options(request, context)?;
     let state = &mut state.clone();
     // The log does the same with its first change at feature level 12.
     adopt_older_edits(state, tenant);
     let manages_nodes = !settings.nodes.is_empty() || pruned.contains(&Section::Nodes);
     let new_devices = manages_nodes.then(|| adopt_new_devices(state, tenant)).flatten();
 
-    let mut planner = Planner::new(state, context, tenant, shows_users, first_id)?;
-    planner.intent = Intent::parse(
-        request.undo_revocations.clone(),
-        request.keep_restrictions(),
-        request.refuse_unchecked(),
-    )
-    .map_err(path::invalid)?;
-    planner.intent.shows_authors = shows_users;
-    planner.outline = outline_of(settings);
-    planner.accepts_machines = request.accept_machines();
-    planner.renumbers = request.renumber();
-    planner.overwritable = overwritable;
-    planner.input_label = request.input_label().to_owned();
-    planner.has_strict_names = request.strict_names();
+    let mut planner = Planner::new(state, context, tenant, author, first_id)?;
+    planner.read_options(request)?;
     planner.new_devices = new_devices;
     let original = planner.original.clone();
-    let mention_edit = |it| renamed::mention_edit(&original, shows_users, it);
+    let mention_edit = |it| renamed::mention_edit(&original, author.shows_users, it);
     plan_renames(&mut planner, settings, &pruned).map_err(mention_edit)?;
     let (corrected, corrections) = drift::correct(&planner, settings)?;
     // A corrected document always fails in `drift::check`.
@@ -118,25 +107,41 @@ pub fn plan(
     let items = planner.changes(state)?;
     renamed::check_skipped_machines(&planner, settings, &items)?;
     let mut plan = revocations::review(&planner, request, state, context, items.clone())?;
-    if let Some(named) = &planner.overwritable {
-        drift::check(&planner, (submitted, request), &corrections, (state, context), &plan, named)?;
-    }
+    drift::check(&planner, (submitted, request), &corrections, (state, context), &plan)?;
     drift::acknowledge(&planner, request, Lookup::new(state, tenant)?, &items, &mut plan);
-    if request.keep_restrictions() {
-        plan.keeps_restrictions = true;
-        plan.merge = Merge::of(&MergeInput {
-            state,
-            context,
-            tenant,
-            wanted: &items,
-            on_conflict: OnConflict::Skip,
-            reviewed: plan.to_set(),
-            named: 0..0,
-            shows_authors: shows_users,
-        })?;
-    }
     plan.notes.extend(planner.into_notes());
     Ok(plan)
+}
+
+/// Checks a policy file as a document with one section, and returns what the file acknowledges. `draft` is the parsed file.
+pub fn check_policy(
+    state: &State,
+    context: &Context,
+    tenant: TenantId,
+    (file, draft): (&v1::PolicySetRequest, &Draft),
+    author: Author,
+) -> Result<Option<v1::LedgerReferences>, PlanError> {
+    let policy = v1::PolicySetRequest { seen: None, overwrite: None, ..file.clone() };
+    let settings =
+        v1::Settings { policy: Some(policy), seen: file.seen.clone(), ..Default::default() };
+    let request = v1::ApplyRequest {
+        settings: Some(settings.clone()),
+        overwrite: file.overwrite.clone(),
+        ..Default::default()
+    };
+    let state = &mut state.clone();
+    adopt_older_edits(state, tenant);
+    let mut planner = Planner::new(state, context, tenant, author, Uuid::nil())?;
+    planner.read_options(&request)?;
+    let (corrected, corrections) = drift::correct(&planner, &settings)?;
+    let request = v1::ApplyRequest { settings: corrected.or(request.settings), ..request };
+
+    policy::record_draft(&mut planner, draft);
+    let items = diff(state, &planner.scratch.state, tenant);
+    let mut plan = revocations::review(&planner, &request, state, context, items.clone())?;
+    drift::check(&planner, (&settings, &request), &corrections, (state, context), &plan)?;
+    drift::acknowledge(&planner, &request, Lookup::new(state, tenant)?, &items, &mut plan);
+    Ok(plan.basis.acknowledged)
 }
 
 fn plan_renames(

@@ -266,13 +266,12 @@ pub(super) fn plan_routes(planner: &mut Planner, settings: &v1::Settings) -> Res
     Ok(())
 }
 
-/// A checked plan does not turn a withdrawn route into a static one.
+/// A plan does not turn a withdrawn route into a static one.
 fn is_withdrawn(planner: &Planner, router: &Node, subnet: IpNet) -> bool {
-    planner.fails_on_drift()
-        && Slot::route(router.id, subnet)
-            .edits(&planner.original.ledger)
-            .iter()
-            .any(|it| it.part == Part::Withdrawn)
+    Slot::route(router.id, subnet)
+        .edits(&planner.original.ledger)
+        .iter()
+        .any(|it| it.part == Part::Withdrawn)
         && planner.tenant().routes_via(router.id).all(|(it, _)| it.subnet() != subnet)
 }
 

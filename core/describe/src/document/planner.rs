@@ -2,7 +2,8 @@
 
 use crate::document::entries::EntryId;
 use crate::document::export::{node_name, owner_name};
-use crate::document::path::{Path, split_node_name};
+use crate::document::overwritable::Overwritable;
+use crate::document::path::{Path, invalid, split_node_name};
 use crate::document::references::node_terms;
 use cvlan_core::Command;
 use cvlan_core::Meta;
@@ -13,7 +14,7 @@ use cvlan_core::rejection::Rejection;
 use cvlan_core::settings::drift::{Part, Slot};
 use cvlan_core::settings::{CHANGES_MAX, ResourceKind, Scratch, diff};
 use cvlan_core::settings::{Intent, Verdict};
-use cvlan_core::state::ledger::{Entry, EntryKey, Setting, Source};
+use cvlan_core::state::ledger::{Entry, EntryKey, Setting, Source, outline_of};
 use cvlan_core::state::{CvlanState, Node, State, TenantState};
 use cvlan_proto::v1;
 use std::collections::BTreeMap;
@@ -28,10 +29,20 @@ pub(super) const GATEWAY_NODE: &str = "gateway";
 /// As `was`, it stands for the gateway while that has its first name. No other node can have this name.
 pub(super) const NEW_GATEWAY: &str = "(gateway)";
 
+/// The caller of a plan.
+#[derive(Clone, Copy)]
+pub struct Author {
+    /// The caller may list users.
+    pub shows_users: bool,
+    /// The caller is an API key or a trust.
+    pub is_api_key: bool,
+}
+
 pub(super) struct Planner {
     pub scratch: Scratch,
     pub tenant_id: TenantId,
     pub shows_users: bool,
+    pub is_api_key: bool,
     /// The machines that the document lists and the tenant lacks, as `CVLAN/NAME`.
     pub absent_machines: BTreeSet<String>,
     /// The users that the document lists and the tenant lacks.
@@ -43,11 +54,7 @@ pub(super) struct Planner {
     pub intent: Intent,
     pub accepts_machines: bool,
     pub renumbers: bool,
-    /// With `failOnDrift`: the events of the edits that the plan may overwrite.
-    pub overwritable: Option<BTreeSet<u64>>,
-    /// `ApplyRequest.input_label`, or empty.
-    pub input_label: String,
-    pub has_strict_names: bool,
+    pub overwritable: Overwritable,
     /// The edit that this plan turns into an edit for each new device.
     pub new_devices: Option<v1::LedgerReference>,
     pub outline: u64,
@@ -73,7 +80,7 @@ impl Planner {
         state: &State,
         context: &Context,
         tenant_id: TenantId,
-        shows_users: bool,
+        Author { shows_users, is_api_key }: Author,
         first_id: Uuid,
     ) -> Result<Self, Rejection> {
         Ok(Self {
@@ -81,6 +88,7 @@ impl Planner {
             scratch: Scratch::new(state, context, &Meta::default()),
             tenant_id,
             shows_users,
+            is_api_key,
             absent_machines: BTreeSet::new(),
             absent_users: BTreeSet::new(),
             skipped: BTreeSet::new(),
@@ -91,9 +99,7 @@ impl Planner {
             intent: Intent::default(),
             accepts_machines: false,
             renumbers: false,
-            overwritable: None,
-            input_label: String::new(),
-            has_strict_names: false,
+            overwritable: Overwritable::default(),
             new_devices: None,
             outline: 0,
             seen: BTreeMap::new(),
@@ -103,6 +109,16 @@ impl Planner {
             kept_disabled: BTreeSet::new(),
             next_id: first_id.as_u128(),
         })
+    }
+
+    pub fn read_options(&mut self, request: &v1::ApplyRequest) -> Result<(), Rejection> {
+        let intent = Intent::parse(request.undo_revocations.clone()).map_err(invalid)?;
+        self.intent = Intent { shows_authors: self.shows_users, ..intent };
+        self.overwritable = Overwritable::of(request, self.tenant_id)?;
+        self.outline = request.settings.as_ref().map_or(0, outline_of);
+        self.accepts_machines = request.accept_machines();
+        self.renumbers = request.renumber();
+        Ok(())
     }
 
     /// The tenant with the changes so far.
@@ -268,26 +284,19 @@ impl Planner {
         entry.is_acknowledged && (is_own || !entry.is_revocation())
     }
 
-    pub fn fails_on_drift(&self) -> bool {
-        self.overwritable.is_some()
-    }
-
     /// Returns true if a change of this field is certain to fail as drift. The planner then makes even a change that it would
     /// refuse, because that failure names the edit and its remedy.
     pub fn fails_as_drift(&self, slot: &Slot, field: &str) -> bool {
         let edits = slot.edits_of(&self.original.ledger, &Part::of(field));
-        self.overwritable
-            .as_ref()
-            .is_some_and(|named| edits.iter().any(|it| !named.contains(&it.event)))
+        edits.iter().any(|it| !self.overwritable.covers(it))
     }
 
     pub fn verdict(&self, entry: &Entry) -> Verdict {
         match (self.was_applied_with(entry) || self.has_seen(entry), entry.is_revocation()) {
             (true, true) => Verdict::Undo,
-            (true, false) => Verdict::Named,
+            (false, true) => self.intent.verdict(entry),
             // The check for drift judges edits by their values.
-            (false, false) if self.fails_on_drift() => Verdict::Named,
-            (false, _) => self.intent.verdict(entry),
+            (_, false) => Verdict::Named,
         }
     }
 

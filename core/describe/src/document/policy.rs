@@ -10,6 +10,7 @@ use cvlan_core::policy::PolicyCommand;
 use cvlan_core::policy::draft::Draft;
 use cvlan_core::policy::names::Names;
 use cvlan_core::policy::replace::{Replacement, is_expired};
+use cvlan_core::policy::rollback::policy_fact;
 use cvlan_core::policy::rule::Policy;
 use cvlan_core::policy::selector::Term;
 use cvlan_core::policy::ssh_rule::{SshRule, access_rule_proto};
@@ -53,6 +54,9 @@ fn replace_policy(planner: &mut Planner, request: &v1::PolicySetRequest) -> Resu
     if request.confirm_within_seconds > 0 {
         return Err(invalid("remove confirmWithinSeconds, and use the parameter confirmWithin"));
     }
+    if request.seen.is_some() || request.overwrite.is_some() {
+        return Err(invalid("move `seen` to the settings, and `overwrite` to the request"));
+    }
     let (state, tenant) = (planner.scratch.state.clone(), planner.tenant().clone());
     let (policy, now_ms) = (tenant.policy(), planner.scratch.context.present_ms());
     let names =
@@ -74,6 +78,14 @@ fn replace_policy(planner: &mut Planner, request: &v1::PolicySetRequest) -> Resu
     Replacement { tenant, request, before: &policy, after: &after, now_ms }.check_base()?;
     let command = PolicyCommand::Change { tenant, tested: policy.edited, change };
     planner.scratch.run(Command::Policy(command))
+}
+
+/// Gives the planner's tenant a policy that the caller has validated.
+pub(super) fn record_draft(planner: &mut Planner, draft: &Draft) {
+    note_disabled_rules(planner, draft);
+    let change = draft.change(&planner.tenant().policy());
+    let fact = change.map(|it| policy_fact(planner.tenant_id, it));
+    planner.scratch.record(Vec::from_iter(fact));
 }
 
 /// A rule that stays disabled is a difference between the document and the tenant.

@@ -43,9 +43,8 @@ pub(super) fn rename_nodes_and_groups(
             return true;
         };
         let is_seen = wanted.seen.is_some() && wanted.seen == seen_of_node(planner.tenant(), node);
-        // A checked plan fails for the owner afterwards.
-        let is_outdated = planner.fails_on_drift()
-            && node.owner.is_some()
+        // The plan fails for the owner afterwards.
+        let is_outdated = node.owner.is_some()
             && !node.is_ephemeral()
             && planner.any_node_named(new).is_none()
             && !nodes.contains_key(old.as_str());
@@ -60,7 +59,7 @@ pub(super) fn rename_nodes_and_groups(
     rename_section(planner, Section::Groups, renames, |name| groups.contains_key(name))
 }
 
-/// With `failOnDrift`, an entry still means its resource after a command has renamed that. The plan renames it back, which
+/// An entry still means its resource after a command has renamed that. The plan renames it back, which
 /// counts as drift.
 fn with_undone_renames<'d, E>(
     planner: &Planner,
@@ -68,7 +67,7 @@ fn with_undone_renames<'d, E>(
     entries: &'d BTreeMap<String, E>,
     mut renames: Renames<'d>,
 ) -> Renames<'d> {
-    let is_missing = |name: &&String| planner.fails_on_drift() && !exists(planner, section, name);
+    let is_missing = |name: &&String| !exists(planner, section, name);
     for name in entries.keys().filter(is_missing) {
         let was = renames.get(name.as_str());
         let first = [name].into_iter().chain(was).find_map(|it| renamed_to(planner, section, it));

@@ -1,17 +1,16 @@
-//! Which files undo a revocation or a restriction, and what the others report.
+//! Which files undo a revocation, and what the others report.
 
 use super::tests::{Documents as _, key, office, request};
 use cvlan_core::change::LedgerGap;
 use cvlan_core::change::{ChangeCommand, Origin};
-use cvlan_core::group::GroupCommand;
 use cvlan_core::id::Seq;
-use cvlan_core::node::{Device, IssueConfig, NodeCommand};
+use cvlan_core::node::{IssueConfig, NodeCommand};
 use cvlan_core::rules::{LEVEL_8, LEVEL_9, LedgerReplay};
-use cvlan_core::settings::{Intent, Lookup, RevertScope, diff_events, plan_revert};
+use cvlan_core::settings::{Intent, RevertScope, diff, diff_events, plan_revert};
 use cvlan_core::state::Status;
-use cvlan_core::testing::fleet::{GROUP, delete, group_of, update};
+use cvlan_core::testing::fleet::{delete, group_of, update};
 use cvlan_core::testing::{
-    World, cvlan_create, device, given, given_at, machine, node, node_create, policy, tenant, user,
+    World, cvlan_create, given, given_at, machine, node, node_create, tenant, user,
 };
 use cvlan_core::user::UserCommand;
 use cvlan_core::{Actor, Command};
@@ -169,10 +168,10 @@ fn a_moved_device_stays_disabled_and_escapes_no_edit() {
     w.ok(cvlan_create(1, 11, "lab", "10.1.0.0/24", ""));
     let nodes = json!({"net/web": {}, "net/printer": {}, "lab/tv": {"key": w.exported().nodes["net/tv"].key, "status": "active", "tags": []}});
     let moved = request(json!({"nodes": nodes}), &["nodes"]);
+    let edit = w.seq + 1;
     w.ok(update(3, json!({"status": "disabled", "tags": ["held"]})));
 
-    let keeping = v1::ApplyRequest { keep_restrictions: Some(true), ..moved.clone() };
-    assert_eq!(w.plan(tenant(1), &keeping, true).unwrap_err().code, "change_conflict");
+    assert!(w.drift(&moved).contains(&edit));
     let kept = "revocation_kept node tv";
     assert_eq!(w.apply_document(&moved), ["create node tv", "delete node tv", kept]);
     assert_eq!(w.apply_document(&moved), [kept]);
@@ -213,72 +212,7 @@ fn allowing(ports: &[&str]) -> v1::ApplyRequest {
 }
 
 #[test]
-fn the_merge_writes_a_rule_unless_that_overwrites_an_edit_and_gives_access() {
-    const SSH: &str = "tcp/22";
-    const WEB: &str = "tcp/80";
-    const TLS: &str = "tcp/443";
-    type Ports = &'static [&'static str];
-    let rows: [(&[Ports], Ports, &str); 7] = [
-        (&[&[SSH]], &[SSH, WEB], "update"),
-        (&[&[SSH]], &[], "delete"),
-        (&[&[SSH], &[SSH, WEB]], &[SSH], "update"),
-        (&[&[SSH], &[SSH, WEB]], &[SSH, WEB, TLS], "update"),
-        (&[&[SSH, WEB], &[WEB]], &["all"], "restriction_kept"),
-        (&[&[SSH, WEB], &[WEB], &[WEB, TLS]], &[SSH, WEB], "restriction_kept"),
-        (&[&[SSH], &[], &[WEB]], &[SSH], "restriction_kept"),
-    ];
-    for (edits, ports, expected) in rows {
-        let mut w = office();
-        allow_by_hand(&mut w, edits);
-        let file = v1::ApplyRequest { keep_restrictions: Some(true), ..allowing(ports) };
-        assert_eq!(w.apply_document(&file), [format!("{expected} rule ci")], "{edits:?} {ports:?}");
-    }
-}
-
-#[test]
-fn a_kept_rule_may_exceed_the_file_only_by_what_a_command_gave() {
-    const BASE: &str = "r allow tcp/22,tcp/80 from tag:a,tag:b to any";
-    const CLOSED: &str = "r allow tcp/80 from tag:a,tag:b to any";
-    const REPLACED: &str = "r allow tcp/8080 from node:tv to any";
-    const DENY: &str = "r deny all from tag:a to any";
-    let rows: [(&str, &[&str], &str, bool); 9] = [
-        (BASE, &[CLOSED], BASE, true),
-        (BASE, &[REPLACED], BASE, true),
-        (BASE, &[REPLACED, "r allow tcp/81 from node:web to any"], BASE, true),
-        (BASE, &[CLOSED], "r allow all from any to any", true),
-        (BASE, &[CLOSED], "r allow tcp/22,tcp/80 from tag:a to any", false),
-        (BASE, &[CLOSED], "r allow tcp/22 from tag:a,tag:b to any", false),
-        (BASE, &[REPLACED], "r allow tcp/22,tcp/80 from tag:a,tag:b to any except tag:c", false),
-        (DENY, &["r deny all from tag:a,tag:b to any"], DENY, true),
-        (
-            DENY,
-            &["r deny all from tag:a,tag:b to any"],
-            "r deny all from tag:a,tag:c to any",
-            false,
-        ),
-    ];
-    let file = |rule| v1::ApplyRequest {
-        keep_restrictions: Some(true),
-        ..request(json!({"policy": policy::request(&[rule])}), &[])
-    };
-    for (first, commands, second, is_explained) in rows {
-        let mut w = office();
-        w.apply_document(&file(first));
-        let edit = |rule: &&str| (w.state.clone(), Seq(policy::set_rules(&mut w, &[rule])));
-        let edits = Vec::from_iter(commands.iter().map(edit));
-
-        let mut plan = w.plan(tenant(1), &file(second), true).unwrap();
-        assert_eq!(plan.items, [], "{commands:?} {second}");
-        for (before, edit) in edits.iter().rev() {
-            let earlier = Lookup::new(before, tenant(1)).unwrap();
-            plan.surpluses.retain_mut(|it| !it.is_explained_before(*edit, earlier));
-        }
-        assert_eq!(plan.surpluses.is_empty(), is_explained, "{commands:?} {second}");
-    }
-}
-
-#[test]
-fn the_rollback_of_a_file_restores_its_restrictions_and_adds_none() {
+fn the_rollback_of_a_file_restores_the_edit_that_it_overwrote() {
     let mut w = office();
     allow_by_hand(&mut w, &[&["tcp/22", "tcp/80"], &["tcp/80"]]);
     let mut file = allowing(&["tcp/22", "tcp/80"]);
@@ -295,14 +229,14 @@ fn the_rollback_of_a_file_restores_its_restrictions_and_adds_none() {
     w.restart();
     w.ok(Command::Change(ChangeCommand::Rollback { tenant: tenant(1), id }));
 
-    file.keep_restrictions = Some(true);
-    assert_eq!(w.apply_document(&file), ["restriction_kept rule ci", "update node tv"]);
+    assert_ne!(w.drift(&file), [0; 0]);
 }
 
 #[test]
 fn the_rollback_of_a_file_restores_the_deletion_of_a_device() {
     let mut w = office();
-    let mut file = of(&w.exported());
+    w.apply_document(&of(&w.exported()));
+    let file = of(&w.exported());
     w.ok(delete(3));
 
     let set = w.plan(tenant(1), &file, true).unwrap().to_set();
@@ -314,34 +248,7 @@ fn the_rollback_of_a_file_restores_the_deletion_of_a_device() {
     }));
     w.ok(Command::Change(ChangeCommand::Rollback { tenant: tenant(1), id }));
 
-    file.keep_restrictions = Some(true);
-    assert_eq!(w.apply_document(&file), ["restriction_kept node tv"]);
-}
-
-#[test]
-fn an_edit_outlasts_a_rename_and_a_deletion() {
-    let mut w = office();
-    w.ok(group_of(&[2, 3]));
-    w.ok(update(3, json!({"tags": ["ops"]})));
-    let keeping = |text: String| v1::ApplyRequest {
-        keep_restrictions: Some(true),
-        ..of(&serde_json::from_str(&text).unwrap())
-    };
-    let file = serde_json::to_string(&w.exported()).unwrap();
-    w.apply_document(&keeping(file.clone()));
-
-    for edit in [json!({"removeNodes": [node(2).text()]}), json!({"name": "sre"})] {
-        let request = serde_json::from_value(edit).unwrap();
-        w.ok(Command::Group(GroupCommand::Update { tenant: tenant(1), id: GROUP, request }));
-    }
-    w.ok(delete(3));
-    let again = Device { id: node(30), ..device(1, 3, "tv") };
-    w.ok(Command::Node(NodeCommand::Create { tenant: tenant(1), devices: vec![again] }));
-
-    let lines = w.apply_document(&keeping(file.replace("jobs", "sre")));
-    assert!(lines.contains(&"restriction_kept node tv".to_owned()), "{lines:?}");
-    assert!(w.stored_node(30).tags.is_empty(), "{lines:?}");
-    assert!(w.first_tenant().groups[&GROUP].nodes.is_empty(), "{lines:?}");
+    assert_ne!(w.drift(&file), [0; 0]);
 }
 
 #[test]
@@ -357,8 +264,7 @@ fn the_leader_completes_the_ledger_after_the_level_has_risen() {
     // As if the history were trimmed.
     w.events.clear();
 
-    let file = v1::ApplyRequest { keep_restrictions: Some(true), ..allowing(&["tcp/22"]) };
-    assert_eq!(w.apply_document(&file), ["restriction_kept rule ci"]);
+    assert_ne!(w.drift(&allowing(&["tcp/22"])), [0; 0]);
     assert_eq!(w.code(node_create(1, 1, 3, "found")), "wg_key_revoked");
 }
 
@@ -371,8 +277,7 @@ fn a_replay_from_level_9_converts_the_restrictions_of_trimmed_history() {
     replay.apply(w.events.last().unwrap());
     w.ok(replay.next_command(&w.state, tenant(1)).unwrap());
 
-    let file = v1::ApplyRequest { keep_restrictions: Some(true), ..allowing(&["tcp/22"]) };
-    assert_eq!(w.apply_document(&file), ["restriction_kept rule ci"]);
+    assert_ne!(w.drift(&allowing(&["tcp/22"])), [0; 0]);
 }
 
 #[test]
@@ -382,43 +287,6 @@ fn an_administrator_who_repeats_a_files_revocation_makes_it_firm() {
     assert_eq!(w.ok(update(1, json!({"status": "disabled"}))).len(), 1);
     assert_eq!(w.apply_document(&status("active")), OUTLASTED);
     assert_eq!(w.stored_node(1).status, Status::Disabled);
-}
-
-#[test]
-fn restrictions_are_undone_with_a_note_unless_the_caller_keeps_them() {
-    let mut w = office();
-    w.ok(group_of(&[1, 2, 3]));
-    let stale = w.exported();
-    let group = stale.groups.keys().next().unwrap();
-    let mut policy = stale.policy.clone().unwrap();
-    policy.rules.push(v1::PolicyRule { name: "stop".to_owned(), ..deny() });
-    let by_hand = request(
-        json!({"policy": policy, "groups": {group: {"nodes": ["net/printer", "net/tv"]}}}),
-        &[],
-    );
-    let set = w.plan(tenant(1), &by_hand, true).unwrap().to_set();
-    w.ok(Command::Change(ChangeCommand::Apply {
-        tenant: tenant(1),
-        origin: Origin::RevertTo(Default::default()),
-        set,
-    }));
-    w.ok(delete(3));
-    w.ok(cvlan_core::testing::own::set_cvlan(json!({"approval": "all"})));
-
-    let noted = |code| {
-        [
-            format!("{code} cvlan net"),
-            format!("{code} group {group}"),
-            format!("{code} node tv"),
-            format!("{code} rule stop"),
-        ]
-    };
-    assert_eq!(
-        w.apply_document(&v1::ApplyRequest { keep_restrictions: Some(true), ..of(&stale) }),
-        noted("restriction_kept")
-    );
-    assert_eq!(w.apply_document(&of(&stale))[2..6], noted("restriction_undone"));
-    assert_eq!(w.exported(), stale);
 }
 
 #[test]
@@ -456,32 +324,6 @@ fn a_device_of_a_deleted_gateway_is_created_with_a_note() {
     assert_eq!(
         office().apply_document(&file),
         ["create node phone", "gateway_not_found node net/phone"]
-    );
-}
-
-#[test]
-fn a_quarantine_a_removed_tag_and_a_narrowed_rule_are_restrictions() {
-    let mut w = office();
-    let file = |tags: &[&str], members: &[&str], ports: &[&str]| {
-        let rules = json!([{"name": "in", "allow": ports, "from": ["any"], "to": ["any"]}, {"name": "out", "deny": ["all"], "from": ["tag:held", "group:held"], "to": ["any"]}]);
-        request(
-            json!({"nodes": {"net/web": {"tags": tags}}, "groups": {"held": {"nodes": members}}, "policy": {"rules": rules}}),
-            &[],
-        )
-    };
-    let stale = file(&["a"], &[], &["tcp/22", "tcp/80"]);
-    w.apply_document(&stale);
-    let set = w.plan(tenant(1), &file(&["held"], &["net/tv"], &["tcp/80"]), true).unwrap().to_set();
-    w.ok(Command::Change(ChangeCommand::Apply {
-        tenant: tenant(1),
-        origin: Origin::RevertTo(Default::default()),
-        set,
-    }));
-
-    let kept = ["group held", "node web", "rule in"].map(|it| format!("restriction_kept {it}"));
-    assert_eq!(
-        w.apply_document(&v1::ApplyRequest { keep_restrictions: Some(true), ..stale }),
-        kept
     );
 }
 
@@ -531,29 +373,29 @@ fn also_seen_takes_only_numbers() {
 }
 
 #[test]
-fn a_removed_member_does_not_return_by_changing_its_name_twice() {
-    let remove_web = || {
-        let request = serde_json::from_value(json!({"removeNodes": [node(1).text()]})).unwrap();
-        Command::Group(GroupCommand::Update { tenant: tenant(1), id: GROUP, request })
-    };
-    let has_web = |w: &World| w.first_tenant().groups[&GROUP].nodes.contains(&node(1));
-    let mut w = office();
-    w.ok(group_of(&[1]));
-    let group = w.first_tenant().groups[&GROUP].name.to_string();
-    let file = |members: &[&str]| {
-        let nodes = json!({"net/web": {}, "net/awaited": {}});
-        let settings = json!({"nodes": nodes, "groups": {&group: {"nodes": members}}});
-        v1::ApplyRequest { keep_restrictions: Some(true), ..request(settings, &[]) }
-    };
-    w.ok(remove_web());
-    for name in ["hidden", "web"] {
-        w.ok(update(1, json!({"name": name})));
-        w.apply_document(&file(&["net/web"]));
-        assert!(!has_web(&w), "as {name}");
-    }
+fn the_rollback_of_a_restore_brings_the_revocation_back() {
+    for revoke in [vec![update(3, json!({"status": "disabled"})), delete(3)], vec![lose(3)]] {
+        let mut w = office();
+        let then = w.state.clone();
+        revoke.into_iter().for_each(|command| drop(w.ok(command)));
+        let restore = |w: &World, undoes_all| {
+            let (wanted, scope) =
+                (diff(&w.state, &then, tenant(1)), RevertScope::Resource { prune: false });
+            let intent = Intent { undoes_all, ..Intent::default() };
+            let plan = plan_revert(&w.state, &w.context(), tenant(1), wanted, scope, &intent);
+            let (origin, set) = (Origin::RevertTo(Seq(1)), plan.unwrap().to_set());
+            Command::Change(ChangeCommand::Apply { tenant: tenant(1), origin, set })
+        };
+        let is_active = |w: &World| {
+            w.first_tenant().nodes.get(&node(3)).is_some_and(|it| it.status == Status::Active)
+        };
 
-    // This file knows web, so the missing machine is another one.
-    w.apply_document(&file(&["net/awaited"]));
-    w.apply_document(&file(&["net/awaited", "net/web"]));
-    assert!(has_web(&w));
+        let (id, command) = (w.seq + 1, restore(&w, true).into());
+        w.ok(Command::Change(ChangeCommand::Pending { within_s: 10, command }));
+        assert!(is_active(&w));
+        w.restart();
+        w.ok(Command::Change(ChangeCommand::Rollback { tenant: tenant(1), id }));
+        w.ok(restore(&w, false));
+        assert!(!is_active(&w));
+    }
 }

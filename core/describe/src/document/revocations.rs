@@ -9,11 +9,10 @@ use crate::document::planner::Planner;
 use cvlan_core::id::{NodeId, Seq, UserId};
 use cvlan_core::machine::Context;
 use cvlan_core::node::wg_key_parse;
-use cvlan_core::policy::selector::Term;
 use cvlan_core::rejection::Rejection;
 use cvlan_core::rules::LEVEL_9;
 use cvlan_core::settings::{
-    Lookup, OnConflict, Plan, ResourceKind, Review, Reviewer, Verdict, restriction_conflict,
+    Lookup, OnConflict, Plan, ResourceKind, Review, Reviewer, Verdict, undone_restrictions,
 };
 use cvlan_core::state::ledger::{Entry, EntryKey, EntryKind, Setting, Source};
 use cvlan_core::state::{Role, State, Status};
@@ -85,11 +84,8 @@ pub(super) fn review(
     let reviewer =
         Reviewer { verdict: &|it| planner.verdict(it), shows_authors: planner.shows_users };
     let Review { mut plan, contested } = Review::of(lookup, items, reviewer);
-    let kept = contested.iter().filter(|(verdict, _)| *verdict == Verdict::Keep);
-    let kept: Vec<&Entry> = kept.map(|(_, entry)| &**entry).collect();
-    check_moves(planner, &plan.items, &kept)?;
     add_seen_hints(&mut plan.notes, &contested);
-    if !kept.is_empty() {
+    if contested.iter().any(|(verdict, _)| *verdict == Verdict::Keep) {
         let notes = plan.reduce(before, context, planner.tenant_id, OnConflict::Skip)?;
         check_rules_applied(&notes)?;
         plan.notes.extend(notes);
@@ -97,7 +93,7 @@ pub(super) fn review(
 
     if before.system.feature_level >= LEVEL_9 {
         let undone: BTreeSet<_> = contested.iter().map(|(_, it)| &it.key).collect();
-        let mut items = acknowledged(planner, request, !plan.items.is_empty());
+        let mut items = acknowledged(planner, request, (lookup, &plan.items));
         items.retain(|(key, _)| !undone.contains(key));
         let users = request.settings.iter().flat_map(|it| &it.users);
         let demotions = users.filter_map(|(name, it)| repeated_demotion(planner, before, name, it));
@@ -109,58 +105,10 @@ pub(super) fn review(
             (!items.is_empty() || !plan.items.is_empty()).then_some(v1::LedgerReferences {
                 items,
                 outline: planner.outline,
-                checked_drift: None,
+                ..Default::default()
             });
     }
     Ok(plan)
-}
-
-/// A device that moves to another CVLAN becomes a new node, which no edit of the former one would restrict.
-fn check_moves(
-    planner: &Planner,
-    items: &[ResourceChange],
-    kept: &[&Entry],
-) -> Result<(), Rejection> {
-    let original = &planner.original;
-    let deleted = items.iter().filter_map(|it| original.nodes.get(&NodeId::of(&it.id)));
-    for old in deleted.filter(|_| planner.intent.keeps_restrictions) {
-        let new = planner.tenant().holder_of(&planner.scratch.state, &old.wg_key);
-        let Some(new) = new.filter(|it| it.id != old.id) else { continue };
-
-        let setting = Setting::new(ResourceKind::Node.as_str(), old.id);
-        let tags = old
-            .tags
-            .iter()
-            .chain(&*new.tags)
-            .filter(|it| old.tags.contains(it) != new.tags.contains(it));
-        let groups = original.groups.values().filter(|group| {
-            let planned = planner.tenant().groups.get(&group.id);
-            group.nodes.contains(&old.id) != planned.is_some_and(|it| it.nodes.contains(&new.id))
-        });
-        let memberships = groups
-            .map(|it| Setting::new(ResourceKind::Group.as_str(), &it.name).member(&old.id.text()));
-        let mut edits =
-            tags.map(|it| setting.member(it)).chain(memberships).chain([setting.whole()]);
-
-        let policy = original.policy();
-        let rules = policy.all_rules().map(|it| (ResourceKind::Rule, &it.name, &it.pairs));
-        let ssh = policy.all_ssh().map(|it| (ResourceKind::SshRule, &it.name, &it.pairs));
-        let mut rule_edits = rules
-            .chain(ssh)
-            .filter(|(_, _, pairs)| pairs.terms().any(|it| *it == Term::Node(old.id)))
-            .flat_map(|(kind, name, _)| {
-                original.ledger.edits_of(&Setting::new(kind.as_str(), name))
-            });
-        let lost = edits.find_map(|key| original.ledger.edit(&key));
-        if let Some(edit) = lost.or_else(|| rule_edits.find(|it| kept.contains(&&***it))) {
-            return Err(restriction_conflict(&format!(
-                "moving {} to another CVLAN would undo a restriction that a command set ({})",
-                node_name(original, old),
-                edit.origin(planner.shows_users)
-            )));
-        }
-    }
-    Ok(())
 }
 
 /// Names the line with which an entry may enable its node or raise its role.
@@ -207,7 +155,7 @@ fn check_rules_applied(notes: &[ChangeNote]) -> Result<(), Rejection> {
 fn acknowledged(
     planner: &Planner,
     request: &v1::ApplyRequest,
-    has_changes: bool,
+    (before, items): (Lookup<'_>, &[ResourceChange]),
 ) -> Vec<(EntryKey, Seq)> {
     let Some(settings) = &request.settings else { return Vec::new() };
     let ledger = &planner.original.ledger;
@@ -244,11 +192,11 @@ fn acknowledged(
     // A file that made a revocation may list other nodes later.
     entries.retain(|it| it.source == Source::File);
 
-    // Restrictions alone justify a write only for a caller who keeps them.
-    if has_changes || planner.intent.keeps_restrictions {
-        let stated = ledger.iter().filter(|it| is_stated(planner, request, settings, &it.key));
-        entries.extend(stated.cloned());
-    }
+    // The write itself acknowledges the restrictions that it undoes, so that a rollback can renew them.
+    let undone = undone_restrictions(before, items).into_iter().flatten();
+    let undone = BTreeSet::from_iter(undone.map(|it| it.key.clone()));
+    let stated = ledger.iter().filter(|it| is_stated(planner, request, settings, &it.key));
+    entries.extend(stated.filter(|it| !undone.contains(&it.key)).cloned());
     // A file with `seen` needs no record, and older copies of it then stay stale.
     let unknown =
         entries.iter().filter(|it| !planner.was_applied_with(it) && !planner.has_seen(it));

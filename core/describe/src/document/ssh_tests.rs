@@ -44,25 +44,16 @@ fn an_absent_machine_is_left_out_unless_a_rule_excepts_it() {
 }
 
 #[test]
-fn a_stale_file_keeps_each_narrowing_by_a_command() {
-    let edits: [(&[&str], bool); 7] = [
-        (&[], true),
-        (&["a as x from any to tag:db check 2h"], true),
-        (&["a as x,y from tag:ci to tag:db check 2h"], true),
-        (&["a as x,y from any except tag:ci to tag:db check 2h"], true),
-        (&["a as x,y from any to tag:db check 1h"], true),
-        (&["a as x,y from any to tag:db"], false),
-        (&["a as x,y,root from any to any check 3h"], false),
-    ];
-    for (edit, is_kept) in edits {
+fn a_stale_file_overwrites_no_edit_of_an_ssh_rule() {
+    let edits: [&[&str]; 3] =
+        [&[], &["a as x from any to tag:db check 2h"], &["a as x,y from any to tag:db check 1h"]];
+    for edit in edits {
         let mut w = office();
         set_ssh_rules(&mut w, &["a as x,y from any to tag:db check 2h"]);
-        let settings = Some(w.exported());
+        let stale =
+            v1::ApplyRequest { settings: Some(w.exported_with_seen()), ..Default::default() };
         set_ssh_rules(&mut w, edit);
         w.restart();
-        let stale =
-            v1::ApplyRequest { settings, keep_restrictions: Some(true), ..Default::default() };
-        let expected = if is_kept { "restriction_kept ssh_rule a" } else { "update ssh_rule a" };
-        assert_eq!(w.apply_document(&stale), [expected], "{edit:?}");
+        assert_eq!(w.drift(&stale), [w.seq], "{edit:?}");
     }
 }

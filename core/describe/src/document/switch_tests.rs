@@ -11,8 +11,7 @@ fn file(disabled: Option<bool>) -> v1::ApplyRequest {
     let rules = ["open allow all from any to any", "shut deny tcp/25 from any to any"];
     let rules = rules.map(|text| v1::PolicyRule { disabled, ..rule(text) });
     let ssh = v1::PolicySshRule { disabled, ..ssh_rule("shell as x from any to any") };
-    let file = request(json!({"policy": {"rules": rules, "ssh": {"items": [ssh]}}}), &[]);
-    v1::ApplyRequest { keep_restrictions: Some(true), ..file }
+    request(json!({"policy": {"rules": rules, "ssh": {"items": [ssh]}}}), &[])
 }
 
 fn applied(is_disabled: bool) -> World {
@@ -22,23 +21,21 @@ fn applied(is_disabled: bool) -> World {
 }
 
 #[test]
-fn a_stale_file_keeps_each_switch_that_took_access_away() {
-    for (name, in_file, expected) in [
-        ("open", Some(false), "restriction_kept rule open"),
-        ("shell", Some(false), "restriction_kept ssh_rule shell"),
-        ("shut", Some(true), "restriction_kept rule shut"),
-        ("open", Some(true), "update rule open"),
-        ("shell", Some(true), "update ssh_rule shell"),
-        ("shut", Some(false), "update rule shut"),
-        ("open", None, "rule_disabled rule open"),
-        ("shell", None, "rule_disabled ssh_rule shell"),
-        ("shut", None, "update rule shut"),
+fn a_stale_file_switches_no_rule_back() {
+    for (name, in_file, note) in [
+        ("open", Some(false), None),
+        ("shell", Some(false), None),
+        ("shut", Some(true), None),
+        ("shut", None, None),
+        ("open", None, Some("rule_disabled rule open")),
+        ("shell", None, Some("rule_disabled ssh_rule shell")),
     ] {
         let was_disabled = in_file.unwrap_or_default();
         let mut w = applied(was_disabled);
         w.ok(set_disabled(&w, name, !was_disabled));
         w.restart();
-        assert_eq!(w.apply_document(&file(in_file)), [expected]);
+        assert_eq!(w.drift(&file(in_file)), Vec::from_iter(note.is_none().then_some(w.seq)));
+        note.into_iter().for_each(|it| assert_eq!(w.apply_document(&file(in_file)), [it]));
     }
 }
 
@@ -48,18 +45,16 @@ fn a_stale_file_does_not_widen_a_rule_while_it_is_disabled() {
     w.ok(set_disabled(&w, "open", true));
     let narrowed = json!({"setRules": [rule("open allow tcp/443 from any to any")]});
     w.ok(update_command(&w, &serde_json::from_value(narrowed).unwrap()).unwrap());
-    assert_eq!(
-        w.apply_document(&file(None)),
-        ["restriction_kept rule open", "rule_disabled rule open"]
-    );
+    assert_eq!(w.drift(&file(None)), [w.seq]);
 }
 
 #[test]
 fn a_file_without_the_field_does_not_end_the_protection_of_a_disabled_rule() {
     let mut w = applied(false);
     w.ok(set_disabled(&w, "open", true));
+    let event = w.seq;
     w.apply_document(&file(None));
-    assert_eq!(w.apply_document(&file(Some(false))), ["restriction_kept rule open"]);
+    assert_eq!(w.drift(&file(Some(false))), [event]);
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Plans of small documents, and of the exports of random histories.
 
-use super::{export, plan};
+use super::{Author, PlanError, export, plan, seen_edits};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use cvlan_core::change::{ChangeCommand, Origin};
@@ -33,6 +33,16 @@ pub(super) fn add_office(mut world: World) -> World {
 }
 
 pub(crate) trait Documents {
+    /// Plans as a user, with only the request's options.
+    fn try_plan(
+        &self,
+        tenant: TenantId,
+        request: &v1::ApplyRequest,
+        shows_users: bool,
+    ) -> Result<Plan, PlanError>;
+    /// The edits that stop a plan for tenant 1.
+    fn drift(&self, request: &v1::ApplyRequest) -> Vec<u64>;
+    /// Overwrites every edit that the plan reports.
     fn plan(
         &self,
         tenant: TenantId,
@@ -41,16 +51,18 @@ pub(crate) trait Documents {
     ) -> Result<Plan, Rejection>;
     fn apply_document(&mut self, request: &v1::ApplyRequest) -> Vec<String>;
     fn assert_rejected_at(&self, settings: Value, code: &str, path: &str);
+    /// An export without `seen`, like one from 0.7.
     fn exported(&self) -> v1::Settings;
+    fn exported_with_seen(&self) -> v1::Settings;
 }
 
 impl Documents for World {
-    fn plan(
+    fn try_plan(
         &self,
         tenant: TenantId,
         request: &v1::ApplyRequest,
         shows_users: bool,
-    ) -> Result<Plan, Rejection> {
+    ) -> Result<Plan, PlanError> {
         let context = Context {
             epoch: Epoch([1; 16]),
             next_seq: Seq(self.seq + 1),
@@ -60,8 +72,32 @@ impl Documents for World {
             supported_level: Rules::LEVEL,
         };
         let state = self.planning_state(tenant);
-        plan(&state, &context, tenant, request, shows_users, Rng(self.seq).uuid())
-            .map_err(|it| it.rejection)
+        let author = Author { shows_users, is_api_key: false };
+        plan(&state, &context, tenant, request, author, Rng(self.seq).uuid())
+    }
+
+    #[track_caller]
+    fn drift(&self, request: &v1::ApplyRequest) -> Vec<u64> {
+        let Err(error) = self.try_plan(tenant(1), request, true) else { return Vec::new() };
+        error.drift.expect(&error.rejection.detail).edits.iter().map(|it| it.event).collect()
+    }
+
+    fn plan(
+        &self,
+        tenant: TenantId,
+        request: &v1::ApplyRequest,
+        shows_users: bool,
+    ) -> Result<Plan, Rejection> {
+        let planned = match self.try_plan(tenant, request, shows_users) {
+            Err(PlanError { drift: Some(drift), .. }) => {
+                let events = Vec::from_iter(drift.edits.iter().map(|it| it.event.to_string()));
+                let request =
+                    v1::ApplyRequest { overwrite: Some(events.into()), ..request.clone() };
+                self.try_plan(tenant, &request, shows_users)
+            }
+            planned => planned,
+        };
+        planned.map_err(|it| it.rejection)
     }
 
     /// Applies a document to tenant 1, and checks that a second plan is empty. Returns the changes and the notes, sorted.
@@ -88,6 +124,11 @@ impl Documents for World {
 
     fn exported(&self) -> v1::Settings {
         export(&self.state, &self.state.tenants[&tenant(1)], true)
+    }
+
+    fn exported_with_seen(&self) -> v1::Settings {
+        let seen = seen_edits(&self.planning_state(tenant(1)), tenant(1), true);
+        v1::Settings { seen, ..self.exported() }
     }
 }
 
@@ -351,17 +392,17 @@ fn a_user_gains_nothing_by_taking_the_name_of_a_listed_machine() {
         request(settings, &[])
     };
     for entry in [json!({"tags": ["db"]}), json!({"tags": ["db"], "owner": "bob"})] {
-        world.apply_document(&listed(entry));
-        let state = &world.state.tenants[&tenant];
-        assert!(!state.nodes[&id].tags.contains(&"db".to_owned()) && state.routes.is_empty());
-        assert!(state.groups.values().all(|group| group.nodes.is_empty()));
+        assert_eq!(
+            world.plan(tenant, &listed(entry), true).unwrap_err().code,
+            "settings_immutable"
+        );
     }
     let policy = |from: &str| json!({"rules": [rule("ssh", "allow", &[from])]});
     for (settings, code) in [
         (json!({"groups": {"servers": {"nodes": ["net/web"]}}}), "node_not_found"),
         (json!({"policy": policy("node:web")}), "settings_invalid"),
         (json!({"policy": policy("web")}), "settings_invalid"),
-        (json!({"nodes": {"net/web": {}}, "policy": policy("node:web.net")}), "settings_invalid"),
+        (json!({"nodes": {"net/web": {}}, "policy": policy("node:web.net")}), "settings_immutable"),
         (json!({"nodes": {"net/new": {"key": key(9), "owner": "ann"}}}), "settings_invalid"),
     ] {
         assert_eq!(world.plan(tenant, &request(settings, &[]), true).unwrap_err().code, code);
@@ -483,7 +524,7 @@ fn a_copy_gets_the_name_and_tags_of_the_gateway_once_it_has_one() {
     old.ok(node_create(1, 1, 2, "gateway"));
     assert!(old.apply_document(&document).is_empty());
     old.ok(own::set_node(90, json!({"name": "core"})));
-    assert_eq!(old.plan(tenant(1), &document, true).unwrap_err().code, "change_conflict");
+    assert_eq!(old.drift(&document), [old.seq]);
     old.apply_document(&request(json!({"nodes": json!(document.settings)["nodes"]}), &[]));
     assert_eq!(&*old.stored_node(2).name, "gateway");
 }

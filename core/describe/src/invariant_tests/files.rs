@@ -10,7 +10,6 @@ pub fn pipeline(settings: v1::Settings) -> v1::ApplyRequest {
     v1::ApplyRequest {
         settings: Some(settings),
         prune: Section::prunable().map(|it| it.as_str().to_owned()).collect(),
-        keep_restrictions: Some(true),
         ..Default::default()
     }
 }

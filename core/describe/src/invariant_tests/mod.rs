@@ -4,7 +4,7 @@
 //! 1. Only a command that names a revocation undoes it (`nodes.rs`, `apps.rs`, `users.rs`).
 //! 2. A user is one record, whose role and admission follow the stored groups (`users.rs`).
 //! 3. A name that a machine or a user chooses grants nothing (`names.rs`).
-//! 4. With `keepRestrictions`, an unedited file gives no pair access (`pairs.rs`).
+//! 4. An unedited export gives no pair access (`pairs.rs`).
 //! 5. A missing groups claim gives no pair access (`claims.rs`).
 //! 6. A route that an administrator deleted never approves itself again (`routes.rs`).
 //! 7. Only an administrator gives a key an SSH login (`ssh.rs`).
@@ -107,11 +107,16 @@ impl Run {
 
     fn apply_file(&mut self, settings: v1::Settings) {
         let mut request = files::pipeline(settings);
-        request.keep_restrictions = Some(self.history.rng.one_in(2));
+        let overwrites = self.history.rng.one_in(2);
         if self.history.rng.one_in(3) {
             request.prune.clear();
         }
-        let Ok(plan) = self.history.world.plan(tenant(1), &request, true) else { return };
+        let world = &self.history.world;
+        let plan = match overwrites {
+            true => world.plan(tenant(1), &request, true).ok(),
+            false => world.try_plan(tenant(1), &request, true).ok(),
+        };
+        let Some(plan) = plan else { return };
         let before = self.history.world.state.clone();
         if self.apply(&plan, Origin::Apply) {
             self.nodes.note_pruned(&self.history, &before);

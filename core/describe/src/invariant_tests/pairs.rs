@@ -1,5 +1,5 @@
 //! Commands edit everything that access depends on, while a pipeline applies the last export. The oracle is the analysis of
-//! pairs, which the merge does not use.
+//! pairs, which the check for drift does not use.
 
 use super::history::History;
 use super::{check_seeds, files, seeds};
@@ -207,10 +207,13 @@ fn start(seed: u64) -> History {
     history
 }
 
-/// Returns the number of restrictions that it kept. A file whose rules depend on one is refused, which keeps them too.
+/// Returns 1 if edits have stopped the file.
 fn run_pipeline(history: &mut History, file: &v1::Settings) -> Result<usize, String> {
     let request = files::pipeline(file.clone());
-    let Ok(plan) = history.world.plan(tenant(1), &request, true) else { return Ok(0) };
+    let plan = match history.world.try_plan(tenant(1), &request, true) {
+        Ok(plan) => plan,
+        Err(error) => return Ok(error.drift.iter().count()),
+    };
     let before = history.world.state.clone();
     let apply =
         ChangeCommand::Apply { tenant: tenant(1), origin: Origin::Apply, set: plan.to_set() };
@@ -230,7 +233,7 @@ fn run_pipeline(history: &mut History, file: &v1::Settings) -> Result<usize, Str
             return Err(format!("at level {level}, pairs gained access by: {parts}"));
         }
     }
-    Ok(plan.notes.iter().filter(|it| it.code == "restriction_kept").count())
+    Ok(0)
 }
 
 /// The number of pairs that can connect only in `after`.
@@ -248,12 +251,12 @@ fn an_unedited_file_gives_back_no_access_in_soak() {
             return Ok(());
         }
         let mut history = start(seed);
-        let mut file = history.world.exported();
+        let mut file = history.world.exported_with_seen();
         for _ in 0..STEPS {
             match history.rng.below(40) {
                 0 => history.world.restart(),
                 1 => history.upgrade(),
-                2 | 3 => file = history.world.exported(),
+                2 | 3 => file = history.world.exported_with_seen(),
                 4 => {
                     history.world.now_ms += 10_000;
                     run(&mut history, Command::Policy(PolicyCommand::Expire { tenant: tenant(1) }));
@@ -267,24 +270,24 @@ fn an_unedited_file_gives_back_no_access_in_soak() {
         }
         Ok(())
     });
-    assert!(kept > 10 * seeds() as usize, "only {kept} restrictions were at stake");
+    assert!(kept > 10 * seeds() as usize, "edits stopped only {kept} runs");
 }
 
 /// Once the pipeline has run with an export, that file owns its settings again.
 #[test]
-fn a_file_that_was_applied_with_the_restrictions_may_be_edited() {
+fn a_file_that_was_applied_with_the_edits_may_be_changed() {
     check_seeds(seeds(), |seed| {
         let mut history = start(seed);
         history.world.raise_level();
+        history.world.complete_ledgers();
         let earlier = history.world.exported();
         (0..20).for_each(|_| edit_by_hand(&mut history));
         let file = history.world.exported();
         run_pipeline(&mut history, &file).map_err(|text| history.violation(text))?;
 
-        let plan = history.world.plan(tenant(1), &files::pipeline(earlier), true);
-        let notes = plan.map(|it| it.notes).unwrap_or_default();
-        match notes.iter().find(|it| it.code == "restriction_kept") {
-            Some(note) => Err(history.violation(format!("an edit is withheld: {note:?}"))),
+        let plan = history.world.try_plan(tenant(1), &files::pipeline(earlier), true);
+        match plan.err().and_then(|it| it.drift) {
+            Some(drift) => Err(history.violation(format!("edits remain: {:?}", drift.edits))),
             None => Ok(()),
         }
     });

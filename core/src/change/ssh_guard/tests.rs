@@ -480,7 +480,9 @@ fn a_member_ends_a_pending_change_only_on_its_narrow_side() {
         check(&w, &Command::Change(ChangeCommand::Confirm { tenant, id }), refused[0]);
         check(&w, &Command::Change(ChangeCommand::Rollback { tenant, id }), refused[1]);
         if w.first_tenant().pending_rules_change().is_some() {
-            check(&w, &timed(tag_owner_beside_rules(&w)), author == ADMIN);
+            let other = session(if author == ADMIN { MEMBER } else { ADMIN });
+            let joining = timed(tag_owner_beside_rules(&w));
+            assert_eq!(w.when(other, joining).unwrap_err().code, "policy_on_trial");
         }
     }
 }

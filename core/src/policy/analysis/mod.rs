@@ -20,7 +20,6 @@ pub mod graph;
 mod layers;
 mod matrix;
 mod memo;
-pub mod merge;
 mod owned_names;
 mod pair_counter;
 mod port_line;

@@ -56,6 +56,27 @@ impl Names<'_> {
         self.check_owned_names_of(SSH_RULE, &current.collect(), &rules)
     }
 
+    /// [`Self::check_owned_names`] for the selectors of edits.
+    pub fn check_owned_edits(&self, request: &v1::PolicyUpdateRequest) -> Result<(), Rejection> {
+        let selectors = |edit: &v1::PolicyRuleEdit| {
+            let [from, except, to, to_except] =
+                [&edit.from, &edit.except, &edit.to, &edit.to_except]
+                    .map(|list| Vec::from(list.clone().unwrap_or_default()));
+            v1::PolicyRule {
+                name: edit.name.clone(),
+                from,
+                except,
+                to,
+                to_except,
+                ..Default::default()
+            }
+        };
+        self.check_owned_names(&Vec::from_iter(request.edit_rules.iter().map(selectors)))?;
+        let current = self.policy.all_ssh().map(|rule| (&*rule.name, &rule.pairs));
+        let rules = Vec::from_iter(request.edit_ssh.iter().map(selectors));
+        self.check_owned_names_of(SSH_RULE, &current.collect(), &rules)
+    }
+
     fn check_owned_names_of<'r>(
         &self,
         kind: &str,

@@ -1,6 +1,7 @@
 //! Validates the SSH rules and the SSH tests of a request.
 
-use super::{RuleParser, check_count, check_list, parse_description, repeats};
+use super::edit::NAME_IN_USE;
+use super::{RuleParser, check_count, check_list, check_repeats, repeats};
 use crate::policy::invalid::{FieldError, SSH_RULE};
 use crate::policy::replace::is_expired;
 use crate::policy::rule::{Effect, Rule, Test};
@@ -77,19 +78,51 @@ impl RuleParser<'_> {
             if let Some(existing) = repeated.min_by_key(|it| it.is_disabled) {
                 rule.name = existing.name.clone();
             }
+            if let Some(existing) = rules.get(&item.name).filter(|_| request.replace == Some(false))
+            {
+                let kind = ("SSH rule", "policy ssh");
+                check_repeats(kind, &stated, &wanted, &comparable(existing), self.now_ms)?;
+            }
             rules.insert(rule.name.to_string(), self.complete_ssh_rule(rule, &item));
         }
         self.current_ssh.check_renames(&removed)?;
 
-        for v1::PolicyRuleEdit { name, description, disabled } in &request.edit_ssh {
-            let rule = rules.get_mut(name).ok_or_else(|| ssh_rule_not_found(name))?;
-            rule.is_disabled = disabled.unwrap_or(rule.is_disabled);
-            if let Some(text) = description {
-                rule.description =
-                    parse_description(text).map_err(|it| it.named(SSH_RULE, name))?;
+        for edit in &request.edit_ssh {
+            let rule = rules.remove(&edit.name).ok_or_else(|| ssh_rule_not_found(&edit.name))?;
+            let locate = |error: FieldError| error.named(SSH_RULE, &edit.name);
+            let rule = self.edit_ssh_rule(rule, edit).map_err(locate)?;
+            if rules.insert(rule.name.to_string(), rule).is_some() {
+                return Err(locate(FieldError::new("newName", NAME_IN_USE)));
             }
         }
         Ok(rules.into_values().collect())
+    }
+
+    fn edit_ssh_rule(
+        &self,
+        mut rule: SshRule,
+        edit: &v1::PolicyRuleEdit,
+    ) -> Result<SshRule, FieldError> {
+        if edit.ports.is_some() || edit.effect.is_some() {
+            return Err(FieldError::new("", "only an access rule has `ports` and `effect`"));
+        }
+        if let Some(accounts) = edit.r#as.clone() {
+            let item = v1::PolicySshRule {
+                name: edit.name.clone(),
+                r#as: accounts.into(),
+                ..Default::default()
+            };
+            rule.accounts = self.accounts(&item)?;
+        }
+        if let Some(text) = &edit.check {
+            let check_ms = (!text.is_empty()).then(|| parse_check(text)).transpose();
+            rule.check_ms = check_ms.map_err(|message| FieldError::new("check", message))?;
+        }
+        let mut common = Rule::from(&rule);
+        self.edit_common_fields(&mut common, edit)?;
+        let Rule { name, pairs, until_ms, description, is_disabled, .. } = common;
+        self.check_only_nodes(&pairs)?;
+        Ok(SshRule { name, pairs, until_ms, description, is_disabled, ..rule })
     }
 
     fn complete_ssh_rule(&mut self, rule: SshRule, item: &v1::PolicySshRule) -> SshRule {
@@ -102,27 +135,21 @@ impl RuleParser<'_> {
         let Rule { name, pairs, until_ms, description, is_disabled, .. } =
             self.rule(&access_rule_proto(item))?;
         self.check_only_nodes(&pairs)?;
+        let accounts = self.accounts(item)?;
+        let check_ms = item.check.as_deref().map(parse_check).transpose();
+        let check_ms = check_ms.map_err(|message| FieldError::new("check", message))?;
+        Ok(SshRule { name, pairs, accounts, check_ms, until_ms, description, is_disabled })
+    }
+
+    /// A rule keeps a literal account `own-name`, or applying an unchanged file would widen it.
+    fn accounts(&self, item: &v1::PolicySshRule) -> Result<Vec<String>, FieldError> {
         check_list(
             "as",
             &item.r#as,
             "name the accounts on the server, such as deploy or non-root",
         )?;
         item.r#as.iter().try_for_each(|account| check_account("as", account_text(account)))?;
-        let check_ms = item.check.as_deref().map(parse_check).transpose();
-        let check_ms = check_ms.map_err(|message| FieldError::new("check", message))?;
-        Ok(SshRule {
-            name,
-            pairs,
-            accounts: self.stored_accounts(item),
-            check_ms,
-            until_ms,
-            description,
-            is_disabled,
-        })
-    }
 
-    /// A rule keeps a literal account `own-name`, or applying an unchanged file would widen it.
-    fn stored_accounts(&self, item: &v1::PolicySshRule) -> Vec<String> {
         let is_literal = || {
             let mut current = self.names.policy.all_ssh();
             current.any(|rule| *rule.name == *item.name && rule.has_literal_own_name())
@@ -131,7 +158,7 @@ impl RuleParser<'_> {
             true => STORED_OWN_NAME.to_owned(),
             false => account.clone(),
         };
-        item.r#as.iter().map(store).collect()
+        Ok(item.r#as.iter().map(store).collect())
     }
 
     pub(super) fn ssh_test(

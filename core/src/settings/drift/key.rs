@@ -36,7 +36,7 @@ pub enum Identity {
     NewDevices,
     /// All edits that a full ledger has dropped.
     Forgotten,
-    /// No edits, but the fingerprints of applies, each with the last deletion of a user that it has agreed with.
+    /// No edits, but the fingerprints that applies store at feature level 13. Only the state's digest depends on them.
     Repositories,
 }
 

@@ -16,7 +16,7 @@ use crate::state::ledger::{EDITS_MAX, Entry, EntryKey, EntryKind, Ledger};
 use crate::state::{Group, State};
 use cvlan_proto::v1::{self, Event, event::Body};
 use cvlan_proto::v1::{change_event, cvlan_event, gateway_event, group_event, name_event};
-use cvlan_proto::v1::{node_event, route_event, site_event, user_event};
+use cvlan_proto::v1::{node_event, policy_event, route_event, site_event, user_event};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -38,10 +38,7 @@ pub(crate) fn apply_and_record(state: &mut State, event: &Event) {
     let is_new_devices = |it: &v1::LedgerReference| {
         Slot::parse_subject(&it.subject).is_some_and(|(slot, _)| slot == Slot::NEW_DEVICES)
     };
-    if applied(event)
-        .and_then(|it| it.acknowledged.as_ref()?.items.first())
-        .is_some_and(is_new_devices)
-    {
+    if applied(event).and_then(|it| it.items.first()).is_some_and(is_new_devices) {
         adopt_new_devices(state, tenant);
     }
     if let Some(mut recorder) = Recorder::new(state, event) {
@@ -65,10 +62,20 @@ pub(crate) fn apply_and_record(state: &mut State, event: &Event) {
     }
 }
 
-fn applied(event: &Event) -> Option<&v1::ChangeApplied> {
-    match &event.body {
-        Some(Body::Change(v1::ChangeEvent { kind: Some(change_event::Kind::Applied(e)) })) => {
-            Some(e)
+/// What the file of an apply has acknowledged; `None` for other events.
+fn applied(event: &Event) -> Option<&v1::LedgerReferences> {
+    static NOTHING: v1::LedgerReferences = v1::LedgerReferences {
+        items: Vec::new(),
+        outline: 0,
+        checked_drift: None,
+        by_api_key: None,
+    };
+    match event.body.as_ref()? {
+        Body::Change(v1::ChangeEvent { kind: Some(change_event::Kind::Applied(e)) }) => {
+            Some(e.acknowledged.as_ref().unwrap_or(&NOTHING))
+        }
+        Body::Policy(v1::PolicyEvent { kind: Some(policy_event::Kind::Changed(e)) }) => {
+            e.acknowledged.as_deref()
         }
         _ => None,
     }
@@ -244,7 +251,7 @@ impl<'a> Recorder<'a> {
         })
     }
 
-    /// Once a pipeline checks for drift, an apply without that check is an edit outside its files.
+    /// Once a tenant has files, an apply that does not stand for them is an edit.
     fn begin(&mut self) {
         let record = self.ledger.drift.get_or_insert_default();
         let command = CommandId::of(&self.event.command_id);
@@ -254,10 +261,11 @@ impl<'a> Recorder<'a> {
             record.is_files = false;
         }
         let Some(applied) = applied(self.event) else { return };
-        let is_checked = applied.acknowledged.as_ref().is_some_and(|it| it.checked_drift());
+        let is_checked = applied.checked_drift();
         record.is_files = is_checked || !record.has_pipeline;
         record.has_pipeline |= is_checked;
-        applied.acknowledged.iter().flat_map(|it| &it.items).for_each(|it| self.acknowledge(it));
+        record.is_applied_by_api_key = record.is_applied_by_api_key.max(applied.by_api_key);
+        applied.items.iter().for_each(|it| self.acknowledge(it));
     }
 
     /// A reference without an event names a value of a creation that the files do not manage. It becomes an edit of its own.
@@ -313,8 +321,7 @@ impl<'a> Recorder<'a> {
         is_deferred
     }
 
-    /// Any repository may name a deleted user, so the edit of that name never ends. Each repository agrees with it in
-    /// [`Slot::REPOSITORIES`].
+    /// Any repository may name a deleted user, so the edit of that name never ends.
     fn depart(&mut self, old: &Version, Departure { groups, is_new }: &Departure) {
         let is_user = old.slot.kind == ResourceKind::User;
         let member = Fields::default().with("nodes", &old.id);

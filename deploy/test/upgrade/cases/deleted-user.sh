@@ -1,7 +1,8 @@
 # shellcheck shell=bash
 # A released pipeline keeps awaiting a user, and fails for one who is deleted. A plan from before the upgrade fails for that too.
 # Entry: 0.7.0 A deleted user
-# From: 0.6.0
+# Entry: 0.8.0 A deleted user's name
+# From: 0.6.0 0.7.0
 write_files() { echo "{users: {$1 awaited: {}}, groups: {dba: {users: [${1:+chris}]}}}" >files.yaml; }
 run_pipeline() { released cvlanctl apply files.yaml --prune --fail-on-drift --yes; }
 
@@ -22,5 +23,7 @@ holds '.role == "basic"' -t acme user get chris
 write_files ''
 run_pipeline
 write_files 'chris: {role: member},'
+refuses 'reason: left' run_pipeline
+write_files "chris: {role: member, seen: $(grep -om 1 'seen: [0-9]*' printed | cut -d ' ' -f 2)},"
 run_pipeline
 holds '.role == "member"' -t acme user get chris

@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# The exported policy is the same file after the upgrade, so a script finds its approvers.
+# The exported policy has the same settings after the upgrade, so a script finds its approvers.
 # From: 0.4.0
 create_network
 echo '{rules: [], autoApprovers: {exit-node: ["tag:exit"]}}' >policy.yaml
@@ -9,4 +9,4 @@ upgrade
 raise_level
 cvlanctl export --out after/
 grep 'autoApprovers:' after/policy.yaml
-diff before/policy.yaml after/policy.yaml
+diff before/policy.yaml <(grep -v '^# cvlanctl: seen ' after/policy.yaml)

@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# A listed machine gets an owner before the upgrade, and a commit disables it. The checked plan fails, also below level 13.
+# A listed machine gets an owner before the upgrade, and a commit disables it. The plan fails, also below level 13.
 # Entry: 0.7.0 A node with another owner
 # From: 0.5.0 0.6.0
 write_files() { echo "nodes: {office/laptop: {$1}, office/awaited: {owner: ann}}" >files.yaml; }
@@ -14,11 +14,9 @@ write_files 'status: disabled'
 cvlanctl plan files.yaml
 
 upgrade
-released cvlanctl apply files.yaml --yes
-refuses owner_differs cvlanctl plan files.yaml
-[ "$FROM" = 0.5.0 ] || refuses 'owner: ann' released cvlanctl apply files.yaml --fail-on-drift --yes
+refuses '(drift)' released cvlanctl apply files.yaml --yes
 raise_level
-refuses 'owner: ann' cvlanctl apply files.yaml --fail-on-drift --yes
+refuses 'owner: ann' cvlanctl apply files.yaml --yes
 write_files 'status: disabled, owner: ann'
-cvlanctl apply files.yaml --fail-on-drift --yes
+cvlanctl apply files.yaml --yes
 holds '.status == "disabled"' node get laptop

@@ -276,8 +276,21 @@ impl Session<'_> {
         send(self.request(Method::PATCH, path).json(&body)).await
     }
 
+    /// A policy replaces the edits that its test has made.
     pub async fn put(&self, path: &str, body: Value) -> Response {
-        send(self.request(Method::PUT, path).json(&body)).await
+        self.overwriting(Method::PUT, path, body).await
+    }
+
+    /// Repeats a request that fails on drift, with the reported events in `overwrite`.
+    pub async fn overwriting(&self, method: Method, path: &str, mut body: Value) -> Response {
+        let response = send(self.request(method.clone(), path).json(&body)).await;
+        if response.status != 409 || response.code() != "drift" {
+            return response;
+        }
+        let problem = response.json();
+        let edits = problem["drift"]["edits"].as_array().unwrap().iter();
+        body["overwrite"] = edits.map(|it| it["event"].clone()).collect();
+        send(self.request(method, path).json(&body)).await
     }
 
     pub async fn delete(&self, path: &str) -> Response {

@@ -1,4 +1,4 @@
-//! Tests `failOnDrift` where it needs a log: with a saved plan, and after a trim and a restore.
+//! Tests drift where it needs a log: with a saved plan, and after a trim and a restore.
 
 use crate::archive::{filled, stop_trimming, trimming, write_until_trimmed};
 use crate::common::{Controller, Session};
@@ -10,7 +10,7 @@ const PLAN: &str = "/tenants/acme/plan";
 const APPLY: &str = "/tenants/acme/apply";
 
 fn files(description: &str) -> Value {
-    json!({"settings": {"groups": {"ops": {"description": description}}}, "failOnDrift": true})
+    json!({"settings": {"groups": {"ops": {"description": description}}}})
 }
 
 /// Applies the files, and returns a request with their saved plan.

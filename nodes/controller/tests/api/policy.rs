@@ -56,9 +56,10 @@ async fn rules_show_current_names_and_the_log_stores_ids() {
     let policy = put().await.expect(200).json();
     assert_eq!(policy["rules"][1]["except"], json!(["group:dba"]));
     assert_eq!(put().await.expect(200).json(), policy, "the same request again");
-    let seq = controller.seq();
     admin.put(POLICY, closed()).await.expect(200);
-    assert_eq!(controller.seq(), seq, "it is so already");
+    let agreed = controller.seq();
+    admin.put(POLICY, closed()).await.expect(200);
+    assert_eq!(controller.seq(), agreed, "it is so already");
 
     let group = format!("/tenants/acme/groups/{}", made["id"].as_str().unwrap());
     admin.patch(&group, json!({"name": "admins"})).await.expect(200);

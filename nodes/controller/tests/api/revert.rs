@@ -26,8 +26,10 @@ pub async fn devices(admin: &Session<'_>, names: &[&str]) -> u64 {
     seq(admin.post(&format!("{NODES}:bulk"), json!({ "items": items })).await)
 }
 
+/// Overwrites the changes that stop the revert.
 pub async fn revert(session: &Session<'_>, request: Value) -> v1::ChangePlan {
-    serde_json::from_value(session.post(REVERT, request).await.expect(200).json()).unwrap()
+    let response = session.overwriting(Method::POST, REVERT, request).await;
+    serde_json::from_value(response.expect(200).json()).unwrap()
 }
 
 pub fn changes(plan: &v1::ChangePlan) -> Vec<String> {
@@ -367,10 +369,11 @@ async fn planned_at_shows_a_member_nothing_of_the_past() {
     devices(&admin, &["db"]).await;
     let path = format!("{NODES}/db");
     admin.patch(&path, json!({"description": "confidential"})).await.expect(200);
+    let edit = controller.seq().to_string();
     let planned_at = controller.running.app().log.head().checkpoint().to_string();
     let member = admin.api_key("acme", "m", "member").await;
     let settings = json!({"nodes": {"prod/db": {"description": "public"}}});
-    let request = json!({"settings": settings, "plannedAt": planned_at});
+    let request = json!({"settings": settings, "plannedAt": planned_at, "overwrite": [edit]});
 
     // A new API key does not invalidate the plan.
     member.post("/tenants/acme/apply", request.clone()).await.expect(200);
@@ -399,7 +402,7 @@ async fn only_a_revert_that_names_a_revocation_undoes_it() {
     admin.delete(&format!("{NODES}/deleted")).await.expect(204);
 
     let plan = revert(&admin, json!({"to": to})).await;
-    assert_eq!(notes(&plan), ["node restriction_undone", "node revocation_kept"]);
+    assert_eq!(notes(&plan), ["node revocation_kept"]);
     let explained = plan.notes.iter().filter(|it| {
         it.code == "revocation_kept" && it.detail.ends_with("by admin, reason: stolen")
     });
@@ -415,7 +418,8 @@ async fn only_a_revert_that_names_a_revocation_undoes_it() {
     let id = node(&admin, "a").await["id"].clone();
     for (request, enabled) in [
         (json!({"to": to, "undoRevocations": [id]}), &["a"][..]),
-        (json!({"to": to, "kind": "node", "name": "b"}), &["b"]),
+        (json!({"to": to, "kind": "node", "name": "b"}), &[]),
+        (json!({"to": to, "kind": "node", "name": "b", "undoRevocations": ["all"]}), &["b"]),
         (json!({"to": to, "undoRevocations": ["all"]}), &["c", "deleted"]),
     ] {
         assert_eq!(revert(&admin, request).await.changes.len(), enabled.len());
@@ -440,39 +444,5 @@ async fn the_revert_of_an_older_deletion_keeps_a_later_revocation() {
         let plan = revert(&admin, json!({"event": event})).await;
         assert!(plan.notes[0].detail.contains(&format!("event {disabled} ")), "{:?}", plan.notes);
         assert_eq!(node(&admin, "db").await["status"], "disabled");
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_saved_plan_keeps_the_restriction_of_a_later_command() {
-    let controller = Controller::new().await;
-    let admin = controller.admin().await;
-    devices(&admin, &["web", "db"]).await;
-    let open = json!({"name": "open", "allow": ["all"], "from": ["any"], "to": ["any"]});
-    let deny = json!({"name": "incident", "deny": ["tcp/22"], "from": ["tag:web"], "to": ["any"]});
-    let written = admin.put(POLICY, json!({"rules": [open]})).await.expect(200);
-    let planned_at = written.header("cvlan-checkpoint");
-    admin.put(POLICY, json!({"rules": [open, deny]})).await.expect(200);
-
-    let untag = |node: &str| {
-        let settings = json!({"nodes": {node: {"tags": []}}});
-        let request =
-            json!({"settings": settings, "keepRestrictions": true, "plannedAt": planned_at});
-        admin.post("/tenants/acme/apply", request)
-    };
-    untag("prod/web").await.problem(409, "change_conflict");
-    untag("prod/db").await.expect(200);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn refuse_unchecked_requires_keep_restrictions() {
-    let controller = Controller::new().await;
-    let admin = controller.admin().await;
-    admin.acme().await;
-    let apply = json!({"settings": {}, "refuseUnchecked": true});
-    let revert = json!({"event": "1", "refuseUnchecked": true});
-    for (path, request) in [("/tenants/acme/apply", apply), (REVERT, revert)] {
-        let problem = admin.post(path, request).await.expect(400).json();
-        assert_eq!(problem["detail"], "`refuseUnchecked` requires `keepRestrictions`");
     }
 }

@@ -38,6 +38,7 @@ async fn max_gained_limits_revert_and_apply() {
         ("/tenants/acme/apply", json!({"settings": {"nodes": {"prod/tv": {"tags": ["tv"]}}}})),
     ] {
         let end = seq(admin.patch(TV, json!({"tags": ["other"]})).await);
+        request["overwrite"] = json!([end.to_string()]);
         request["maxGained"] = json!(0);
         admin.post(path, request.clone()).await.problem(409, "max_gained_exceeded");
         assert_eq!(controller.seq(), end);
@@ -60,9 +61,9 @@ async fn concurrent_applies_cannot_exceed_max_gained_together() {
     };
 
     for _ in 0..10 {
-        for node in [TV, "/tenants/acme/nodes/db"] {
-            admin.patch(node, json!({"tags": []})).await.expect(200);
-        }
+        let untagged =
+            json!({"settings": {"nodes": {"prod/tv": {"tags": []}, "prod/db": {"tags": []}}}});
+        admin.overwriting(Method::POST, "/tenants/acme/apply", untagged).await.expect(200);
         let (one, other) = tokio::join!(add_tag("tv"), add_tag("db"));
         let [applied, refused] = if one.status == 200 { [one, other] } else { [other, one] };
         applied.expect(200);

@@ -33,6 +33,8 @@ async fn a_plan_is_applied_atomically_and_only_while_it_holds() {
     describe("kitchen").await;
     let edited = export().await;
     request["plannedAt"] = plan["plannedAt"].clone();
+    admin.post(APPLY, request.clone()).await.problem(409, "drift");
+    request["overwrite"] = json!([controller.seq().to_string()]);
     admin.post(APPLY, request.clone()).await.problem(409, "change_conflict");
     assert_eq!(export().await, edited, "the CVLAN and the device were not created either");
 

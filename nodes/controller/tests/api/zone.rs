@@ -97,7 +97,8 @@ async fn a_record_in_the_zone_is_announced_as_a_grant() {
 
     let before = controller.seq();
     admin.delete(&format!("{NAMES}/wiki.vpn.example.net")).await.expect(204);
-    let revert = json!({"to": before.to_string(), "dryRun": true});
+    let deletion = controller.seq().to_string();
+    let revert = json!({"to": before.to_string(), "dryRun": true, "overwrite": [deletion]});
     let plan = admin.post("/tenants/acme/revert", revert).await.expect(200);
     assert_eq!(plan.text.matches("grants_certificates").count(), 1, "{}", plan.text);
     assert!(

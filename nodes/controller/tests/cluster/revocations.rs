@@ -44,7 +44,10 @@ async fn a_stale_file_keeps_the_revocations_of_level_8_after_an_upgrade_and_a_fa
             cluster.members[leader].kill();
         }
         stale["nodes"]["prod/n1"]["description"] = json!(stage);
-        let request = json!({"settings": stale, "keepRestrictions": true});
+        let refused = cluster.post(at, "/tenants/acme/apply", json!({"settings": stale})).await;
+        let drift = refused.expect(409).body["drift"].clone();
+        assert_eq!(drift["put"]["policy"]["rules"][0]["name"], "incident", "{stage}");
+        let request = json!({"settings": {"nodes": stale["nodes"], "users": stale["users"]}});
         cluster.post(at, "/tenants/acme/apply", request).await.expect(200);
         let rules = cluster.get(at, POLICY).await.expect(200).body["rules"].to_string();
         assert!(rules.contains("incident"), "{stage}: {rules}");

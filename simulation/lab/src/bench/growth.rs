@@ -22,6 +22,8 @@ const NODES: usize = 10_000;
 const FACTOR: usize = 10;
 const CONCURRENT_REQUESTS: usize = 32;
 const NODES_PER_APPLY: usize = 2_000;
+/// The everyday commands write fewer events than this.
+const EVERYDAY_EVENTS_MAX: usize = 1_000;
 /// The resolution of a process's CPU time.
 const TICK: Duration = Duration::from_millis(10);
 /// A smaller cost counts as this, so that only a command of over 0.1 s can have a ratio above 20.
@@ -293,11 +295,15 @@ impl Admin<'_> {
         Ok(received_bytes_when_idle(fleet)? - before)
     }
 
+    fn policy_revision(&mut self) -> anyhow::Result<String> {
+        let policy: Value = serde_json::from_slice(&self.run("policy show -o json")?)?;
+        let revision = policy.get("revision").and_then(Value::as_str);
+        Ok(revision.context("the policy has no revision")?.to_owned())
+    }
+
     fn run_everyday_commands(&mut self, tenant: &VariedTenant) -> anyhow::Result<()> {
         self.measure("export", "export --out settings/")?;
-        let policy: Value = serde_json::from_slice(&self.run("policy show -o json")?)?;
-        let moment =
-            policy.get("revision").and_then(Value::as_str).context("the policy has no revision")?;
+        let moment = &self.policy_revision()?;
 
         // At both sizes, the first machines are routers, and the last ones and their owners have none.
         let machine = |from_end: usize| format!("machine-{}", tenant.agents - from_end);
@@ -331,7 +337,13 @@ impl Admin<'_> {
         }
 
         self.run_queries(moment)?;
-        self.measure("revert", &format!("revert --to {moment} --yes"))
+        let events = Vec::from_iter(
+            (moment.parse::<u64>()?..).take(EVERYDAY_EVENTS_MAX).map(|it| it.to_string()),
+        );
+        self.measure(
+            "revert",
+            &format!("revert --to {moment} --yes --overwrite {}", events.join(",")),
+        )
     }
 
     fn run_queries(&mut self, moment: &str) -> anyhow::Result<()> {
@@ -378,7 +390,10 @@ impl Admin<'_> {
     }
 
     fn run_with_wide_ranges(&mut self, tenant: &VariedTenant) -> anyhow::Result<()> {
-        self.write("wide.json", &tenant.wide_policy().to_string())?;
+        let mut policy = tenant.wide_policy();
+        let fields = policy.as_object_mut().context("the policy is no object")?;
+        fields.insert("revision".to_owned(), self.policy_revision()?.into());
+        self.write("wide.json", &policy.to_string())?;
         let create = format!("node create wide --wg-public-key {} --tag role4", wg_key());
         self.measure("wide_preview", "policy preview -f wide.json")?;
         self.measure("wide_apply", "policy apply -f wide.json")?;

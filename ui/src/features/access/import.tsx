@@ -3,6 +3,7 @@ import { useState } from "react";
 import { call } from "../../api/call";
 import { keysCreate } from "../../api/session";
 import * as api from "../../gen/api";
+import type { DriftEdit } from "../../gen/cvlan/v1/drift";
 import type { ChangePlan } from "../../gen/cvlan/v1/history";
 import type { PolicyConversion, PolicyConversionNote } from "../../gen/cvlan/v1/policy_import";
 import { Button } from "../../kit/button";
@@ -11,6 +12,7 @@ import { Checkbox, TextArea } from "../../kit/field";
 import { FileField } from "../../kit/file";
 import { dialogOpen } from "../../kit/open";
 import { changeSend } from "../change/api";
+import { editsOf, OverwriteChoice, overwriting } from "../change/overwrite";
 import { Plan } from "../change/revert";
 import { usePolicyRefresh } from "./api";
 import { RollbackChoice, useRollback } from "./rollback";
@@ -23,6 +25,8 @@ interface ImportProps {
 
 interface Review extends PolicyConversion {
   plan: ChangePlan;
+  /** The plan overwrites these. */
+  edits: DriftEdit[];
 }
 
 export const importOpen = (props: ImportProps) => dialogOpen((close) => <ImportDialog {...props} onClose={close} />);
@@ -35,10 +39,12 @@ function ImportDialog({ tenantId, showsUsers, onClose }: ImportProps & { onClose
 
   const preview = async () => {
     const conversion = await call(api.policyConvert, { tenant: tenantId }, { body: { text, users } });
-    setReview({
-      ...conversion,
-      plan: await changeSend(api.settingsPlan, tenantId, { settings: conversion.settings }, {}),
-    });
+    const review = async (edits: DriftEdit[]) => {
+      const body = { settings: conversion.settings, ...overwriting(edits) };
+      return { ...conversion, edits, plan: await changeSend(api.settingsPlan, tenantId, body, {}) };
+    };
+    const overwrite = (error: unknown) => (editsOf(error).length > 0 ? review(editsOf(error)) : Promise.reject(error));
+    setReview(await review([]).catch(overwrite));
   };
   return (
     <FormDialog
@@ -71,15 +77,21 @@ interface ReviewProps {
   onClose: () => void;
 }
 
-function ReviewDialog({ tenantId, review: { settings, notes, warnings, plan }, onBack, onClose }: ReviewProps) {
+function ReviewDialog({ tenantId, review: { settings, notes, warnings, plan, edits }, onBack, onClose }: ReviewProps) {
   const refresh = usePolicyRefresh(tenantId);
   const [keys] = useState(keysCreate);
   const [isChecked, setChecked] = useState(warnings.length === 0);
+  const [mayOverwrite, setMayOverwrite] = useState(edits.length === 0);
   const rollback = useRollback(tenantId, plan.access);
 
   const apply = async (reason: string) => {
     const options = { keys, reason, confirmWithin: rollback.seconds };
-    await changeSend(api.settingsApply, tenantId, { settings, plannedAt: plan.plannedAt }, options);
+    await changeSend(
+      api.settingsApply,
+      tenantId,
+      { settings, plannedAt: plan.plannedAt, ...overwriting(edits) },
+      options,
+    );
     await refresh();
     onClose();
   };
@@ -89,7 +101,7 @@ function ReviewDialog({ tenantId, review: { settings, notes, warnings, plan }, o
       askReason
       title="Replace the policy?"
       action="Import"
-      ready={isChecked && plan.changes.length > 0 && rollback.isDecided}
+      ready={isChecked && mayOverwrite && plan.changes.length > 0 && rollback.isDecided}
       onClose={onClose}
       onSubmit={apply}
     >
@@ -101,6 +113,7 @@ function ReviewDialog({ tenantId, review: { settings, notes, warnings, plan }, o
       {warnings.length > 0 && (
         <Checkbox label="I have checked these users and groups" checked={isChecked} onChange={setChecked} />
       )}
+      <OverwriteChoice edits={edits} isAccepted={mayOverwrite} onChange={setMayOverwrite} />
       <ConversionNotes notes={notes} />
       <Plan plan={plan} verb="Import" />
       <RollbackChoice {...rollback} />

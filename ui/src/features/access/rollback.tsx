@@ -1,12 +1,14 @@
 /** The choice of a rollback timer for a change. */
 import { useState } from "react";
+import { useSession } from "../../api/session";
 import type { PolicyPreview } from "../../gen/cvlan/v1/policy";
+import { usePendingChanges } from "../change/api";
+import { changesPolicy } from "../change/model";
 import { useCvlans } from "../cvlan/model";
 import { useDomains, useRecords } from "../dns/model";
 import { ROUTES_MS } from "../machines/api";
 import { useNodes } from "../node/api";
 import { useRoutes } from "../route";
-import { usePolicy } from "./api";
 import { mayCutOff } from "./own-connection";
 
 /** Seconds until an unconfirmed change is rolled back. */
@@ -32,12 +34,15 @@ function remember(isChosen: boolean): void {
 }
 
 /**
- * The timer is on if the user chose it last time, or if the change could cut off this browser. While the rules await
- * confirmation, the controller accepts a further edit only with a timer. A revert cannot join them, and clears `mayJoin`.
+ * The timer is on if the user chose it last time, or if the change could cut off this browser. An edit of the rules
+ * joins the user's own pending change, and has no timer beside another user's. A revert clears `mayJoin`.
  * Save only once `isDecided`.
  */
 export function useRollback(tenantId: string, preview: Partial<PolicyPreview> | undefined, mayJoin = true) {
-  const joins = Boolean(usePolicy(tenantId).data?.items[0]?.confirmBy) && mayJoin;
+  const session = useSession();
+  const pending = usePendingChanges(tenantId).data?.items.find((change) => mayJoin && changesPolicy(change));
+  const joins = session.state === "in" && pending?.actor?.id === session.user.id;
+  const isTaken = pending !== undefined && !joins;
   const lists = {
     cvlans: useCvlans(tenantId),
     nodes: useNodes(tenantId),
@@ -64,24 +69,29 @@ export function useRollback(tenantId: string, preview: Partial<PolicyPreview> | 
     setChoice(isChosen);
     remember(isChosen);
   };
-  const isOn = joins || (choice ?? (wasChosen || isRisky));
-  return { seconds: isOn ? CONFIRM_TIMEOUT_S : 0, isRisky, isDecided, joins, choose };
+  const isOn = joins || (!isTaken && (choice ?? (wasChosen || isRisky)));
+  return { seconds: isOn ? CONFIRM_TIMEOUT_S : 0, isRisky, isDecided, joins, isTaken, choose };
 }
 
-export function RollbackChoice({ seconds, isRisky, joins, choose }: ReturnType<typeof useRollback>) {
+export function RollbackChoice({ seconds, isRisky, joins, isTaken, choose }: ReturnType<typeof useRollback>) {
   return (
     <label className="mr-auto flex items-center gap-2 touch:min-h-11">
       <input
         type="checkbox"
         className="size-4 shrink-0 accent-solid"
         checked={seconds > 0}
-        disabled={joins}
+        disabled={joins || isTaken}
         onChange={(event) => choose(event.target.checked)}
       />
       <span>
         Roll back after {CONFIRM_TIMEOUT_S / 60} minutes unless I confirm
         {joins && (
           <span className="block text-xs text-muted">This edit joins the change that awaits confirmation.</span>
+        )}
+        {isTaken && (
+          <span className="block text-xs text-muted">
+            Another user's change has the timer. Its rollback keeps this edit.
+          </span>
         )}
         {isRisky && (
           <span className="block text-xs text-warn">This change could cut off your connection to the web UI.</span>

@@ -22,7 +22,7 @@ export const EVENTS_SHOWN_MAX = 20;
 const DIFF_POLL_MS = 30_000;
 const PENDING_POLL_MS = 5_000;
 
-const changesFilled = <Item extends { changes: ResourceChange[] }>(item: Item): Item => ({
+export const changesFilled = <Item extends { changes: ResourceChange[] }>(item: Item): Item => ({
   ...item,
   changes: item.changes.map(resourceFilled),
 });

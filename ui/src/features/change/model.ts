@@ -104,10 +104,9 @@ const CAVEATS = [
   "file_outdated",
   "local_overlap",
   "vrouter_outdated",
-  "restriction_unchecked",
 ];
 
-const UNDONE = ["revocation_undone", "restriction_undone"];
+const UNDONE = ["revocation_undone"];
 
 const CERTIFICATES = ["grants_certificates", "certificate_warning"];
 

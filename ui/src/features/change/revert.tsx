@@ -6,6 +6,7 @@ import { keysCreate } from "../../api/session";
 import type { Wire } from "../../api/types";
 import * as api from "../../gen/api";
 import type { ChangeNote } from "../../gen/cvlan/v1/change";
+import type { DriftEdit } from "../../gen/cvlan/v1/drift";
 import type { ChangePlan, RevertRequest } from "../../gen/cvlan/v1/history";
 import { Dialog, DialogDone, FormDialog } from "../../kit/dialog";
 import { dialogOpen } from "../../kit/open";
@@ -17,6 +18,7 @@ import { RollbackChoice, useRollback } from "../access/rollback";
 import { changeSend } from "./api";
 import { DiffList, Notes } from "./diff";
 import { notesSplit } from "./model";
+import { editsOf, OverwriteChoice, overwriting } from "./overwrite";
 
 /** Maximum number of shown changes of a plan. */
 const CHANGES_MAX = 200;
@@ -40,13 +42,13 @@ function RevertDialog({ tenantId, title, verb, request, subject, onClose }: Reve
   const [isReplanned, setReplanned] = useState(false);
   const [applied, setApplied] = useState<ChangePlan>();
   const [undone, setUndone] = useState<ChangeNote[]>([]);
-  const [keepRestrictions, setKeepRestrictions] = useState(false);
+  const [overwritten, setOverwritten] = useState<DriftEdit[]>([]);
   const undoRevocations = undone.map((note) => note.id);
   const body = {
     ...request,
     force,
     prune,
-    ...(keepRestrictions && { keepRestrictions }),
+    ...overwriting(overwritten),
     ...(undone.length > 0 && { undoRevocations }),
   };
   const dryRun = useQuery({
@@ -56,6 +58,8 @@ function RevertDialog({ tenantId, title, verb, request, subject, onClose }: Reve
     gcTime: 0,
   });
   const plan = dryRun.error ? undefined : dryRun.data;
+  const stopping = editsOf(dryRun.error);
+  const edits = [...overwritten, ...stopping];
   const rollback = useRollback(tenantId, plan?.access, false);
   const hasNote = (code: string) => plan?.notes.some((note) => note.code === code);
 
@@ -95,7 +99,12 @@ function RevertDialog({ tenantId, title, verb, request, subject, onClose }: Reve
           Review the new plan below.
         </p>
       )}
-      <ProblemBox error={dryRun.error} onRetry={() => void dryRun.refetch()} />
+      {stopping.length === 0 && <ProblemBox error={dryRun.error} onRetry={() => void dryRun.refetch()} />}
+      <OverwriteChoice
+        edits={edits}
+        isAccepted={stopping.length === 0}
+        onChange={(isAccepted) => setOverwritten(isAccepted ? edits : [])}
+      />
       {plan ? <Plan {...{ plan, verb }} /> : !dryRun.error && <Skeleton rows={3} />}
       <div className="grid gap-1.5">
         {(force || hasNote("changed_since")) && (
@@ -106,11 +115,6 @@ function RevertDialog({ tenantId, title, verb, request, subject, onClose }: Reve
         {request.to && !request.prune && (prune || hasNote("kept")) && (
           <Checkbox value={prune} onChange={setPrune}>
             Also delete what was added since, except enrolled machines
-          </Checkbox>
-        )}
-        {(keepRestrictions || hasNote("restriction_undone")) && (
-          <Checkbox value={keepRestrictions} onChange={setKeepRestrictions}>
-            Keep the deletions, denies and removals from groups
           </Checkbox>
         )}
         <RevocationChoices notes={plan?.notes ?? []} undone={undone} onChange={setUndone} />

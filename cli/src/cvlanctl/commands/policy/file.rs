@@ -5,6 +5,7 @@ use crate::commands::policy::file_values::{
     BLANK_ITEM, SparseList, StringList, check_disabled, check_until, key_present,
 };
 use crate::commands::policy::ssh_section::{SshRule, ssh_present};
+use crate::commands::settings::extension::seen_comments;
 use crate::failure::Failure;
 use cvlan_core::policy::size::REQUEST_BYTES_MAX;
 use cvlan_core::released_text::{SSH_NOT_EXPORTED, SSH_NOT_SHOWN};
@@ -373,7 +374,16 @@ impl PolicyFile {
             Err(_) if is_exported() => parse_yaml::<ExportedPolicy>(name, text)?.policy,
             raw => raw?,
         };
-        Self::from_raw(name, raw)
+        let seen = seen_comments(text);
+        Ok(Self::from_raw(name, raw)?.with_list("seen", (!seen.is_empty()).then(|| seen.into())))
+    }
+
+    /// Adds a list to the request.
+    pub fn with_list(mut self, field: &str, list: Option<cvlan_proto::StringList>) -> Self {
+        if let Some((fields, list)) = self.body.as_object_mut().zip(list) {
+            fields.insert(field.to_owned(), json!(list));
+        }
+        self
     }
 
     /// Validates a policy that is a whole file, or one section of a settings file.

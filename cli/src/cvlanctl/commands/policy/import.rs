@@ -8,6 +8,7 @@ use crate::commands::policy::request::{
     ChangeOptions, PolicyClient, is_too_old, warn_of_omitted_descriptions,
 };
 use crate::commands::policy::ssh_query::NON_ROOT_HINT;
+use crate::commands::settings::drift::Overwrite;
 use crate::failure::Failure;
 use crate::output::print::{Format, document, lines, print_message, sanitize};
 use clap::Args;
@@ -55,6 +56,8 @@ pub struct Import {
     /// Apply without preview or confirmation
     #[arg(short, long, requires = "apply")]
     pub yes: bool,
+    #[command(flatten)]
+    overwrite: Overwrite,
 }
 
 /// All users of the tenant.
@@ -230,7 +233,7 @@ impl PolicyClient<'_> {
     ) -> Result<Vec<String>, Failure> {
         let options = ChangeOptions::default();
         let before = self.fetch().await?.message;
-        let mut warnings = match self.apply(file, &options).await {
+        let mut warnings = match self.apply(file, &import.overwrite, &options).await {
             // A file without SSH rules would delete those that an administrator has added.
             Err(failure) if failure.code == "ssh_admin_required" && !self.may_have_ssh().await => {
                 print_message(
@@ -238,7 +241,7 @@ impl PolicyClient<'_> {
                      ask a tenantadmin to run the import",
                 );
                 converted.remove_ssh();
-                self.apply(&import.policy(&converted, &[]), &options).await
+                self.apply(&import.policy(&converted, &[]), &import.overwrite, &options).await
             }
             result => result,
         }?;
@@ -472,7 +475,13 @@ mod tests {
 
     #[test]
     fn only_an_import_without_addresses_falls_back_for_an_older_cluster() {
-        let import = Import { file: String::new(), users: false, apply: true, yes: true };
+        let import = Import {
+            file: String::new(),
+            users: false,
+            apply: true,
+            yes: true,
+            overwrite: Overwrite::default(),
+        };
         for (to, code, falls_back) in [
             ("tag:db", "feature_level", true),
             ("*", "body_invalid", true),

@@ -36,13 +36,16 @@ use crate::commands::policy::output::{
 };
 use crate::commands::policy::query::print_preview_response;
 use crate::commands::policy::replay::ReplayOption;
-use crate::commands::policy::request::{ChangeOptions, PolicyClient, explain_rule_fields};
-use crate::commands::policy::rule_edit::{EditVerb, RuleDetails, RuleKind};
+use crate::commands::policy::request::{
+    ChangeOptions, PolicyClient, RuleDetails, explain_rule_fields,
+};
+use crate::commands::policy::rule_edit::{AccessFields, EditVerb};
 use crate::commands::policy::ssh::SshVerb;
 use crate::commands::policy::ssh_query::QueriedAccess;
 use crate::commands::policy::subnet::{SeparateRouters, SubnetVerb};
 use crate::commands::policy::typed_list::{is_shown_as, split_list};
 use crate::commands::policy::usage::Period;
+use crate::commands::settings::drift::{self, Overwrite};
 use crate::complete::nodes;
 use crate::failure::Failure;
 use crate::output::noun::Noun;
@@ -76,6 +79,7 @@ of a service. A bare port means TCP.
 
 Examples:
   cvlanctl policy allow group:dba tag:db tcp/5432 --for 8h
+  cvlanctl policy update contractors --ports tcp/443,tcp/8443
   cvlanctl policy disable contractors --reason 'audit until Friday'
   cvlanctl policy subnet set printer 192.168.1.77
   cvlanctl policy allow group:dev subnet:printer tcp/631
@@ -101,7 +105,7 @@ Examples:
   cvlanctl policy deny tag:server internet tcp/25")]
     Deny(NewRule),
     #[command(flatten)]
-    Edit(EditVerb),
+    Edit(EditVerb<AccessFields>),
     /// Delete a rule
     #[command(after_help = "\
 With flow logs, the command first lists the recorded conversations that the deletion would block or allow.")]
@@ -132,7 +136,7 @@ The usage of a rule is `unknown` if it covers traffic that no node reports, or w
     /// Replace the policy with the contents of a file
     #[command(after_help = "\
 A file with `revision`, as `policy show -o yaml` prints it, is rejected if the policy has changed \
-since. A file without `subnets`, `routers`, `tagOwners` or `autoApprovers` leaves them unchanged. A file without `ssh` \
+since. Any other file is rejected if it would overwrite an edit that it has not seen. A file without `subnets`, `routers`, `tagOwners` or `autoApprovers` leaves them unchanged. A file without `ssh` \
 deletes the SSH rules. Expired rules are skipped. A rule without `description` keeps its current one. Without \
 `disabled`, a deny rule is enabled, and any other rule keeps its current state.
 
@@ -153,9 +157,11 @@ Example file:
     Apply {
         #[command(flatten)]
         from: FromFile,
-        /// Apply the file even if that overwrites edits made since the file was exported
+        /// Ignore the file's `revision`. Edits that the file would overwrite still need --overwrite
         #[arg(long)]
         force: bool,
+        #[command(flatten)]
+        overwrite: Overwrite,
         #[command(flatten)]
         confirmation: ChangeOptions,
     },
@@ -271,7 +277,7 @@ pub struct NewRule {
     /// Destinations to exclude from TO
     #[arg(long, value_name = "SELECTOR")]
     to_except: Option<String>,
-    /// Name of the rule; replaces an existing rule with this name [default: rule-NUMBER]
+    /// Name of the rule; it is refused if a different rule has it [default: rule-NUMBER]
     #[arg(long, value_name = "NAME")]
     name: Option<String>,
     /// Expire the rule after this time: 30m, 8h, 7d
@@ -380,18 +386,18 @@ impl Verb {
         let result = match self {
             Self::Allow(rule) => api.add("allow", rule).await,
             Self::Deny(rule) => api.add("deny", rule).await,
-            Self::Edit(verb) => verb.run(api, RuleKind::Access).await,
+            Self::Edit(verb) => verb.run(api).await,
             Self::Delete { rule, replay, confirmation } => {
                 api.delete(&rule, &replay, &confirmation).await
             }
             Self::Show { usage: false, .. } => api.show().await,
             Self::Show { usage: true, period } => api.show_usage(&period).await,
-            Self::Apply { from, force, confirmation } => {
+            Self::Apply { from, force, overwrite, confirmation } => {
                 let mut file = PolicyFile::read(&from.file)?;
                 if force {
                     file.body = file.body_without_base();
                 }
-                api.apply(&file, &confirmation).await
+                api.apply(&file, &overwrite, &confirmation).await
             }
             Self::Confirm { take_back, .. } => api.resolve_pending(take_back).await,
             Self::Rollback { .. } => api.resolve_pending(true).await,
@@ -436,7 +442,7 @@ impl PolicyClient<'_> {
         let needs_subnets = selectors.into_iter().flatten().any(|list| names_external(list));
         rule.warn_of_empty_exceptions();
         let request = rule.request(effect);
-        let result = self.client.call_json(PolicyUpdate { t: self.t }, request).await;
+        let result = self.add_rule(request, rule.name.as_deref(), &rule.details).await;
         let policy = match result.map_err(explain_rule_fields) {
             Err(failure) if needs_subnets => return Err(self.explain_unsupported(failure).await),
             result => result?,
@@ -498,6 +504,7 @@ impl PolicyClient<'_> {
     async fn apply(
         &mut self,
         file: &PolicyFile,
+        overwrite: &Overwrite,
         confirmation: &ChangeOptions,
     ) -> Result<Vec<String>, Failure> {
         // The count serves only a warning, so a failed read does not stop the change.
@@ -506,7 +513,9 @@ impl PolicyClient<'_> {
         } else {
             self.fetch().await.map_or(0, |current| current.tests.len())
         };
-        let policy = self.put_file(file, confirmation).await?;
+        let file = file.clone().with_list("overwrite", overwrite.events());
+        let policy = self.put_file(&file, confirmation).await;
+        let policy = policy.map_err(|it| drift::report(self.global, &overwrite.events(), it))?;
         print_policy(self.global, &policy)?;
         if matches!(self.global.output, Format::Table | Format::Wide) {
             let mut rules = plural(policy.rules.len(), "rule");

@@ -12,7 +12,7 @@ use crate::failure::Failure;
 use crate::output::print::print_message;
 use clap::Args;
 use cvlan_core::released_text::refuses_field;
-use cvlan_operations::{PolicyGet, PolicyPreview, PolicySet};
+use cvlan_operations::{PolicyGet, PolicyPreview, PolicySet, PolicyUpdate};
 use cvlan_proto::v1;
 use cvlan_proto::v1::{Policy, PolicySetRequest, PolicyUpdateRequest};
 use serde_json::Value;
@@ -52,6 +52,20 @@ impl ChangeOptions {
     }
 }
 
+/// Options of every command that adds a rule.
+#[derive(Args, Default)]
+pub struct RuleDetails {
+    /// Purpose of the rule: one line of at most 1024 bytes
+    #[arg(long, value_name = "TEXT")]
+    pub description: Option<String>,
+    /// Store the rule without effect, until it is enabled
+    #[arg(long)]
+    pub disabled: bool,
+    /// Replace the rule that has the name in --name, with all its fields
+    #[arg(long, requires = "name")]
+    pub replace: bool,
+}
+
 /// A command's connection to the policy of the tenant `t`.
 pub struct PolicyClient<'a> {
     pub client: &'a mut Client,
@@ -62,6 +76,36 @@ pub struct PolicyClient<'a> {
 impl PolicyClient<'_> {
     pub async fn fetch(&mut self) -> Result<Parsed<Policy>, Failure> {
         self.client.fetch(PolicyGet { t: self.t }).await
+    }
+
+    /// Sends a request that sets one rule. Unless `details` says so, it replaces no different rule of that name.
+    pub async fn add_rule(
+        &mut self,
+        request: Value,
+        name: Option<&str>,
+        details: &RuleDetails,
+    ) -> Result<Parsed<Policy>, Failure> {
+        let t = self.t;
+        let Some(name) = name.filter(|_| !details.replace) else {
+            return self.client.call_json(PolicyUpdate { t }, request).await;
+        };
+        let mut guarded = request.clone();
+        guarded.as_object_mut().map(|it| it.insert("replace".to_owned(), false.into()));
+        match self.client.call_json(PolicyUpdate { t }, guarded).await {
+            Err(failure) if refuses_field(&failure.detail, "replace") => {}
+            result => return result,
+        }
+        // A controller of 0.7 always replaces.
+        let Policy { rules, ssh, .. } = self.fetch().await?.message;
+        let is_in_use = match request.get("setSsh") {
+            Some(_) => ssh.iter().flat_map(|it| &it.items).any(|it| it.name == name),
+            None => rules.iter().any(|it| it.name == name),
+        };
+        if is_in_use {
+            let failure = Failure::new("rule_exists", format!("rule {name} exists"));
+            return Err(failure.hint("choose another name, or pass --replace"));
+        }
+        self.client.call_json(PolicyUpdate { t }, request).await
     }
 
     /// Returns true if a file without the section `ssh` needs an empty one, so that it deletes the SSH rules and their tests.
@@ -201,8 +245,7 @@ impl PolicyClient<'_> {
     }
 }
 
-const STALE_HINT: &str =
-    "repeat your edit on the output of `cvlanctl policy show -o yaml`, or overwrite with --force";
+const STALE_HINT: &str = "repeat your edit on the output of `cvlanctl policy show -o yaml`, or ignore the revision with --force";
 
 /// Returns true if an older controller, which does not compare revisions, rejected the `base`
 /// field.

@@ -1,14 +1,15 @@
 //! `cvlanctl policy ssh …`. Each command returns its warnings.
 
+use crate::api::client::request_body;
 use crate::api::parsed::Parsed;
 use crate::clock::parse_seconds;
 use crate::commands::policy::output::{
     SSH_RULE, print_policy, ssh_rule_table, table_rows, warnings,
 };
 use crate::commands::policy::request::{
-    ChangeOptions, PolicyClient, explain_rule_fields, rejects_ssh, too_old_for_ssh,
+    ChangeOptions, PolicyClient, RuleDetails, explain_rule_fields, rejects_ssh, too_old_for_ssh,
 };
-use crate::commands::policy::rule_edit::{EditVerb, RuleDetails, RuleKind};
+use crate::commands::policy::rule_edit::{EditVerb, SshFields};
 use crate::commands::policy::typed_list::{is_shown_as, split_list};
 use crate::failure::Failure;
 use crate::output::print::{Format, print_message};
@@ -40,7 +41,7 @@ Examples:
   cvlanctl policy ssh allow user:ann node:web-1 root --for 2h")]
     Allow(NewSshRule),
     #[command(flatten)]
-    Edit(EditVerb),
+    Edit(EditVerb<SshFields>),
     /// Delete an SSH rule, which ends the sessions that no other rule allows
     Delete {
         /// Name of the rule
@@ -73,7 +74,7 @@ pub struct NewSshRule {
     /// an owner are refused
     #[arg(long, value_name = "TIME", value_parser = parse_check)]
     check: Option<u64>,
-    /// Name of the rule; replaces an existing SSH rule with this name [default: ssh-NUMBER]
+    /// Name of the rule; it is refused if a different SSH rule has it [default: ssh-NUMBER]
     #[arg(long, value_name = "NAME")]
     name: Option<String>,
     /// Expire the rule after this time: 30m, 8h, 7d
@@ -117,7 +118,8 @@ impl NewSshRule {
             expires_in_seconds: self.lasts.unwrap_or_default(),
             ..self.confirmation.update_request()
         };
-        let policy = update(api, &request).await?;
+        let added = api.add_rule(request_body(&request), self.name.as_deref(), &self.details).await;
+        let policy = added.map_err(explain)?;
 
         // An unnamed rule is new, unless an equal rule already existed.
         let rules = ssh_rules(&policy).into_iter();
@@ -157,12 +159,13 @@ impl SshVerb {
         SSH_RULE.selected_columns(global)?;
         match self {
             Self::Allow(rule) => rule.add(api).await,
-            Self::Edit(verb) => verb.run(api, RuleKind::Ssh).await,
+            Self::Edit(verb) => verb.run(api).await,
             Self::Delete { rule, confirmation } => {
                 confirm(&format!("delete SSH rule {rule}"), confirmation.yes)?;
                 let remove_ssh = Some(vec![rule.clone()].into());
                 let request = PolicyUpdateRequest { remove_ssh, ..confirmation.update_request() };
-                let policy = update(api, &request).await?;
+                let policy =
+                    api.client.call(PolicyUpdate { t: api.t }, &request).await.map_err(explain)?;
                 if global.output != Format::Name {
                     print_policy(global, &policy)?;
                 }
@@ -190,14 +193,8 @@ fn is_likely_mistake(account: &str) -> bool {
         || ["all", "any", "nonroot", "non_root", "ownname", "own_name"].contains(&account)
 }
 
-async fn update(
-    api: &mut PolicyClient<'_>,
-    request: &PolicyUpdateRequest,
-) -> Result<Parsed<Policy>, Failure> {
-    match api.client.call(PolicyUpdate { t: api.t }, request).await {
-        Err(failure) if rejects_ssh(&failure) => Err(too_old_for_ssh(failure)),
-        result => result.map_err(explain_rule_fields),
-    }
+fn explain(failure: Failure) -> Failure {
+    if rejects_ssh(&failure) { too_old_for_ssh(failure) } else { explain_rule_fields(failure) }
 }
 
 fn ssh_rules(policy: &Parsed<Policy>) -> Vec<Parsed<PolicySshRule>> {

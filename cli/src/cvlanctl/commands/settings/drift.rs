@@ -1,17 +1,32 @@
-//! Prints why `--fail-on-drift` has stopped a plan, and the lines that make the files agree with the tenant.
+//! Prints the edits that have stopped a plan, and the lines that make the files agree with the tenant.
 
 use super::export::partial_text;
 use crate::Global;
 use crate::failure::Failure;
 use crate::output::diff::diff_lines;
 use crate::output::print::{Format, document, lines, sanitize};
+use clap::Args;
 use cvlan_core::name::plural;
 use cvlan_core::settings::Action;
-use cvlan_proto::v1;
+use cvlan_proto::{StringList, v1};
 use serde_json::json;
 
+#[derive(Args, Default)]
+pub struct Overwrite {
+    /// Discard the edits of these events, which a failed run has listed. Put this option after the other arguments
+    #[arg(long, value_name = "EVENT", num_args = 1.., value_delimiter = ',')]
+    overwrite: Vec<u64>,
+}
+
+impl Overwrite {
+    pub fn events(&self) -> Option<StringList> {
+        let events = Vec::from_iter(self.overwrite.iter().map(u64::to_string));
+        (!events.is_empty()).then(|| events.into())
+    }
+}
+
 /// Prints the drift of a failure, if it has any, and returns the failure with a hint.
-pub fn report(global: &Global, request: &v1::ApplyRequest, mut failure: Failure) -> Failure {
+pub fn report(global: &Global, overwrite: &Option<StringList>, mut failure: Failure) -> Failure {
     let Some(drift) = failure.drift.take() else { return failure };
     let printed = match global.output {
         Format::Json | Format::Yaml => document(global.output, &json!({"drift": drift})),
@@ -24,17 +39,26 @@ pub fn report(global: &Global, request: &v1::ApplyRequest, mut failure: Failure)
         return error;
     }
     let (owners, others): (Vec<_>, Vec<_>) = drift.edits.iter().partition(|it| changes_owner(it));
-    let named = request.overwrite.clone().into_iter().flat_map(Vec::<String>::from);
+    let named = overwrite.clone().into_iter().flat_map(Vec::<String>::from);
     let events =
         Vec::from_iter(named.chain(others.iter().map(|it| it.event.to_string()))).join(" ");
+    if is_revert(&drift) {
+        let hint = format!("add `--overwrite {events}` to undo them too, or revert single changes");
+        return failure.hint(hint);
+    }
     let mut hint = "change the files as shown".to_owned();
     if !others.is_empty() {
-        hint += &format!(", or plan with `--overwrite {events}` to discard the edits");
+        hint += &format!(", or add `--overwrite {events}` to discard the edits");
     }
     if !owners.is_empty() {
         hint += "; no file changes an owner, but `cvlanctl node update NODE --owner USER` does";
     }
     failure.hint(hint)
+}
+
+/// A revert has no files to correct.
+fn is_revert(drift: &v1::Drift) -> bool {
+    drift.put.is_none()
 }
 
 fn changes_owner(edit: &v1::DriftEdit) -> bool {
@@ -46,7 +70,8 @@ fn report_lines(drift: &v1::Drift) -> Result<Vec<String>, Failure> {
     let mut lines = Vec::new();
     for edit in &drift.edits {
         let effect = if changes_owner(edit) { "differ from" } else { "would undo" };
-        lines.push(sanitize(&format!("{}; the files {effect} it like this:", origin(edit))));
+        let subject = if is_revert(drift) { "the revert" } else { "the files" };
+        lines.push(sanitize(&format!("{}; {subject} {effect} it like this:", origin(edit))));
         lines.extend(edit.changes.iter().flat_map(diff_lines));
         lines.extend(
             (edit.omitted > 0)

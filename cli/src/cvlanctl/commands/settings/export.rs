@@ -1,6 +1,6 @@
 //! `cvlanctl export`: formats a tenant's settings as YAML, with one line for each resource.
 
-use super::extension::{ALL_OFF, entry_text, prepare_switches};
+use super::extension::{ALL_OFF, SEEN, entry_text, prepare_switches};
 use crate::Global;
 use crate::api::client::Client;
 use crate::commands::policy::yaml::{self, flow, scalar};
@@ -8,10 +8,11 @@ use crate::failure::Failure;
 use crate::file::{io, write_atomically};
 use crate::output::print::{Format, document, lines, print_message, sanitize};
 use clap::Args;
-use cvlan_describe::document::Section;
 use cvlan_describe::document::carrier::unpack_approvers;
+use cvlan_describe::document::{Section, seen_section};
 use cvlan_operations::SettingsGet;
 use cvlan_proto::v1;
+use serde::Deserialize as _;
 use serde_json::Value;
 use std::path::{Path, PathBuf};
 
@@ -44,16 +45,20 @@ impl Export {
         }
         let mut client = Client::open(global)?;
         let t = client.select_tenant(global).await?;
-        let sections = sections(client.fetch(SettingsGet { t }).await?.json, global.output)?;
+        let response = client.fetch(SettingsGet { t }).await?.json;
+        let seen: Vec<String> =
+            response.get("seen").and_then(|it| Vec::deserialize(it).ok()).unwrap_or_default();
+        let sections = sections(response, global.output)?;
         let filled = sections.iter().filter(is_written);
-        let text = || filled.clone().map(section_text).collect::<Vec<_>>().join("\n");
+        let text = || filled.clone().map(|it| file_text(it, &seen)).collect::<Vec<_>>().join("\n");
         match out {
             None if global.output == Format::Json => {
-                document(Format::Json, &filled.cloned().collect())
+                let seen = (!seen.is_empty()).then(|| ("seen", Value::from(seen.clone())));
+                document(Format::Json, &filled.cloned().chain(seen).collect())
             }
             None => lines(text().lines().map(str::to_owned)),
             Some(path) if path.is_dir() || path.to_string_lossy().ends_with('/') => {
-                write_directory(&path, &sections)
+                write_directory(&path, &sections, &seen)
             }
             Some(path) => write_file(&path, &text()),
         }
@@ -75,15 +80,20 @@ fn write_file(path: &Path, text: &str) -> Result<(), Failure> {
     Ok(())
 }
 
-fn write_directory(directory: &Path, sections: &[(&str, Value)]) -> Result<(), Failure> {
+fn write_directory(
+    directory: &Path,
+    sections: &[(&str, Value)],
+    seen: &[String],
+) -> Result<(), Failure> {
     std::fs::create_dir_all(directory).map_err(io(directory))?;
     // An earlier export's file would otherwise keep the decisions that were reset since.
     let servers = directory.join("servers.yaml");
     if servers.exists() && sections.contains(&("servers", Value::Null)) {
-        write_file(&servers, "servers:\n  ignore: []\n  watch: []\n")?;
+        let reset = ("servers", serde_json::json!({"ignore": [], "watch": []}));
+        write_file(&servers, &file_text(&reset, seen))?;
     }
     for section @ (name, _) in sections.iter().filter(is_written) {
-        write_file(&directory.join(format!("{name}.yaml")), &section_text(section))?;
+        write_file(&directory.join(format!("{name}.yaml")), &file_text(section, seen))?;
     }
     Ok(())
 }
@@ -156,6 +166,12 @@ fn is_empty(value: &Value) -> bool {
         Value::Object(fields) => fields.is_empty(),
         Value::Bool(_) | Value::Number(_) => false,
     }
+}
+
+/// A section, followed by the edits that it has seen.
+fn file_text(section @ (name, _): &(&str, Value), seen: &[String]) -> String {
+    let own = seen.iter().filter(|it| seen_section(it) == *name);
+    own.fold(section_text(section), |text, it| format!("{text}{SEEN}{it}\n"))
 }
 
 fn section_text((name, value): &(&str, Value)) -> String {

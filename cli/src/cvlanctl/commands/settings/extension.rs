@@ -21,6 +21,13 @@ const SWITCHES: [&str; 4] = ["anyRange", "approval", "apps", "selfService"];
 /// Replaces the switches while all CVLANs have them off, so that cvlanctl 0.2 accepts the file. Later versions read it.
 pub const ALL_OFF: &str = "# cvlanctl: approval, apps and selfService are off unless listed";
 
+/// Begins a line with one value of `Settings.seen`. A file without that line overwrites less.
+pub const SEEN: &str = "# cvlanctl: seen ";
+
+pub fn seen_comments(text: &str) -> Vec<String> {
+    lines(text).filter_map(|it| it.trim_end().strip_prefix(SEEN)).map(str::to_owned).collect()
+}
+
 /// Formats an entry on one line.
 pub fn entry_text(entry: &Value) -> String {
     let Some(fields) = entry.as_object() else { return flow(entry) };

@@ -1,6 +1,6 @@
 //! Reads settings files into one document, and maps the controller's errors back to file and line.
 
-use super::extension::{extensions, fill_switches, has_all_off};
+use super::extension::{extensions, fill_switches, has_all_off, seen_comments};
 use crate::commands::policy::file::{PolicyFile, RawPolicy, parse_error, read_text};
 use crate::commands::settings::entry::{
     CvlanEntry, DomainEntry, EmptyField, Entry, Field, FieldLines, GatewayEntry, GroupEntry,
@@ -9,15 +9,14 @@ use crate::commands::settings::entry::{
 use crate::failure::{FAILED, Failure};
 use crate::file::io;
 use crate::output::print::{print_message, sanitize};
-use cvlan_describe::document::Section;
+use cvlan_describe::document::{Section, seen_section};
 use cvlan_proto::v1;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_saphyr::Spanned;
-use sha2::{Digest as _, Sha256};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 /// Maximum number of files in one command.
@@ -48,9 +47,30 @@ struct RawDocument {
     servers: Field<ServerEntry>,
     users: Entries<UserEntry>,
     policy: Field<RawPolicy>,
+    /// An export in JSON has no comments.
+    seen: Vec<String>,
     /// Holds values that exist only to be aliased.
     #[serde(rename = "anchors")]
     _anchors: IgnoredAny,
+}
+
+impl RawDocument {
+    fn sections(&self) -> impl Iterator<Item = &'static str> + use<> {
+        let sections = [
+            (Section::Cvlans.as_str(), self.cvlans.0.is_some()),
+            (Section::Gateways.as_str(), self.gateways.0.is_some()),
+            (Section::Nodes.as_str(), self.nodes.0.is_some()),
+            (Section::Groups.as_str(), self.groups.0.is_some()),
+            (Section::Routes.as_str(), self.routes.0.is_some()),
+            (Section::Sites.as_str(), self.sites.0.is_some()),
+            (Section::Names.as_str(), self.names.0.is_some()),
+            (Section::Domains.as_str(), self.domains.0.is_some()),
+            (Section::Servers.as_str(), self.servers.0.is_some()),
+            (Section::Users.as_str(), self.users.0.is_some()),
+            ("policy", self.policy.0.is_some()),
+        ];
+        sections.into_iter().filter_map(|(name, is_present)| is_present.then_some(name))
+    }
 }
 
 /// A file's name and its decoded text.
@@ -69,39 +89,6 @@ fn as_invalid(failure: Failure) -> Failure {
         FAILED => failure,
         _ => invalid(failure.detail).hint(failure.hint),
     }
-}
-
-/// Identifies the arguments by their number, the base names of the files, and those of the directories. A directory's files
-/// count as that directory if there are several, and none is missing. `None` if one is a pipe, which could carry anything.
-pub fn input_label(arguments: &[String]) -> Option<String> {
-    let mut directories = Vec::new();
-    let mut by_directory = BTreeMap::<_, Vec<_>>::new();
-    for argument in arguments {
-        let path = Path::new(".").join(argument);
-        if is_directory(argument) {
-            directories.push(path.canonicalize().ok()?);
-        } else if argument != "-" && path.is_file() && !path.starts_with("/dev") {
-            by_directory.entry(path.with_file_name("")).or_default().push(path);
-        } else {
-            return None;
-        }
-    }
-    let mut files = Vec::new();
-    for (directory, paths) in by_directory {
-        match paths.len() > 1 && yaml_files(&directory).is_ok_and(|it| it.len() <= paths.len()) {
-            true => directories.push(directory.canonicalize().ok()?),
-            false => files.extend(paths),
-        }
-    }
-    let count = format!("{}d{}f", directories.len(), files.len());
-    Some([count, hash_of_names(&files), hash_of_names(&directories)].join("-"))
-}
-
-fn hash_of_names(paths: &[PathBuf]) -> String {
-    let mut names = Vec::from_iter(paths.iter().filter_map(|it| it.file_name()));
-    names.sort();
-    let hash = Sha256::digest(names.join("/".as_ref()).as_encoded_bytes());
-    hash.iter().take(6).map(|it| format!("{it:02x}")).collect()
 }
 
 fn is_directory(argument: &str) -> bool {
@@ -175,10 +162,18 @@ pub struct SourceMap {
 /// Merges all documents of all files. An entry may be in only one of them.
 pub fn parse(sources: &[Source]) -> Result<(v1::Settings, SourceMap), Failure> {
     let (mut settings, mut map) = (v1::Settings::default(), SourceMap::default());
+    let (mut seen, mut unseen) = (BTreeSet::new(), BTreeSet::new());
     for source in sources {
         let file = &source.name;
         let mut own_cvlans = Vec::new();
+        let comments = seen_comments(&source.text);
         for raw in parse_documents(source)? {
+            for section in raw.sections() {
+                let stated = comments.iter().chain(&raw.seen);
+                let stated = Vec::from_iter(stated.filter(|it| seen_section(it) == section));
+                unseen.extend(stated.is_empty().then_some(section));
+                seen.extend(stated.into_iter().cloned());
+            }
             let mut cvlans = BTreeMap::new();
             map.add_entries(file, Section::Cvlans, raw.cvlans, &mut cvlans)?;
             own_cvlans.extend(cvlans.keys().cloned());
@@ -214,6 +209,9 @@ pub fn parse(sources: &[Source]) -> Result<(v1::Settings, SourceMap), Failure> {
             own.for_each(|(_, cvlan)| fill_switches(cvlan));
         }
     }
+    // A fresh export of a section does not vouch for an older file with more of it.
+    seen.retain(|it| !unseen.contains(seen_section(it)));
+    settings.seen = (!seen.is_empty()).then(|| Vec::from_iter(seen).into());
     Ok((settings, map))
 }
 
@@ -481,6 +479,21 @@ mod tests {
             let text = format!("nodes:\r\n  a/a: {{}}\r\n  a/b: {entry}\r\n  a/c: {{}}\r\n");
             let found = Vec::from_iter(parsed(&text).unwrap().nodes.values().map(|it| it.seen));
             assert_eq!(found, [None, seen, None], "{text}");
+        }
+    }
+
+    #[test]
+    fn a_section_has_seen_only_what_each_of_its_files_has_seen() {
+        let fresh = "# cvlanctl: seen groups/t/7/1\r\ngroups: {a: {}}\r\n";
+        for (other, expected) in [
+            ("nodes: {}", &["groups/t/7/1"][..]),
+            ("groups: {b: {}}", &[]),
+            ("# cvlanctl: seen routes/t/9/1\nnodes: {}", &["groups/t/7/1"]),
+            ("{seen: [groups/t/3/1], groups: {}}", &["groups/t/3/1", "groups/t/7/1"]),
+        ] {
+            let sources = [fresh, other].map(|it| Source { name: "f".into(), text: it.to_owned() });
+            let seen = parse(&sources).unwrap().0.seen.unwrap_or_default();
+            assert_eq!(Vec::from(seen), expected, "{other}");
         }
     }
 

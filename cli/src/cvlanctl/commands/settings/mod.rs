@@ -1,9 +1,9 @@
 //! `cvlanctl export`, `plan` and `apply`: a tenant's settings as YAML files.
 
-mod drift;
+pub mod drift;
 mod entry;
 pub mod export;
-mod extension;
+pub mod extension;
 mod files;
 pub mod plan;
 mod plan_file;

@@ -3,13 +3,11 @@
 use crate::Global;
 use crate::api::client::{Client, request_body};
 use crate::api::resource::operation;
-use crate::commands::change_plan::{
-    Safeguards, ask_to_keep_restrictions, keeps_anything, print_plan,
-};
+use crate::commands::change_plan::{Safeguards, keeps_anything, print_plan};
 use crate::commands::policy::replay::ReplayOption;
 use crate::commands::policy::request::PolicyClient;
-use crate::commands::settings::drift;
-use crate::commands::settings::files::{SourceMap, input_label, invalid, parse, read_sources};
+use crate::commands::settings::drift::{self, Overwrite};
+use crate::commands::settings::files::{SourceMap, invalid, parse, read_sources};
 use crate::commands::settings::plan_file::PlanFile;
 use crate::failure::{DIFFERS, Failure};
 use crate::file::check_target;
@@ -18,7 +16,6 @@ use crate::output::prompt::confirm;
 use clap::Args;
 use cvlan_core::name::plural;
 use cvlan_core::policy::size::REQUEST_BYTES_MAX;
-use cvlan_core::released_text::refuses_field;
 use cvlan_operations::{Operation, Routed, SettingsApply, SettingsPlan, TenantGet};
 use cvlan_proto::v1;
 use std::path::PathBuf;
@@ -28,7 +25,7 @@ Examples:
   cvlanctl export --out acme/
   cvlanctl plan acme/                       changes, and who gains access
   cvlanctl plan acme/ --replay 30d          the recorded traffic that it blocks
-  cvlanctl plan acme/ --prune --fail-on-drift --strict-names --out plan.json
+  cvlanctl plan acme/ --prune --out plan.json
   cvlanctl apply plan.json
 
 Exit status: 0 no difference, 3 the tenant differs, 1 error or drift, 2 usage error.";
@@ -36,11 +33,11 @@ Exit status: 0 no difference, 3 the tenant differs, 1 error or drift, 2 usage er
 const APPLY_EXAMPLES: &str = "\
 Examples:
   cvlanctl apply acme.yaml                  shows the plan, then asks
-  cvlanctl apply acme/ --prune --fail-on-drift --yes --reason 'ticket 4711'
-  cvlanctl apply acme/ --prune --fail-on-drift --overwrite 41
+  cvlanctl apply acme/ --prune --yes --reason 'ticket 4711'
+  cvlanctl apply acme/ --prune --overwrite 41
   cvlanctl apply plan.json --yes            saved by `cvlanctl plan --out`
 
-Resources and fields that the files do not list stay unchanged. Revocations stay too: a node that was disabled after the export is not enabled again.
+Resources and fields that the files do not list stay unchanged. The command fails if the files would overwrite an edit that they have not seen, such as one from the web UI. Revocations stay: a node that was disabled after the export is not enabled again.
 To undo a change, see docs/undo.md.";
 
 #[derive(Args)]
@@ -52,21 +49,14 @@ struct Input {
     /// never to enrolled machines
     #[arg(long)]
     prune: bool,
-    /// Fail if the files would overwrite a setting that was changed outside them, such as in the web UI, since they
-    /// last agreed with the tenant
-    #[arg(long, conflicts_with = "keep_restrictions")]
+    #[command(flatten)]
+    overwrite: Overwrite,
+    /// State the default: fail if the files would overwrite an edit that they have not seen
+    #[arg(long)]
     fail_on_drift: bool,
-    /// Discard the edits of these events, which --fail-on-drift has listed. Put this option after the files
-    #[arg(long, value_name = "EVENT", num_args = 1.., value_delimiter = ',', requires = "fail_on_drift")]
-    overwrite: Vec<u64>,
-    /// Fail if the files give anything to a deleted user's name, unless --overwrite has that deletion. Without this option,
-    /// an apply that drops the name frees it
-    #[arg(long, requires = "fail_on_drift")]
+    /// State the default: fail if the files give anything to a deleted user's name
+    #[arg(long)]
     strict_names: bool,
-    /// Identify this set of files, if its file names change or it comes from standard input. --fail-on-drift lets files
-    /// use a deleted user's name again once the same files were applied without it
-    #[arg(long, value_name = "NAME")]
-    input_label: Option<String>,
     /// Fail if more than N pairs of machines lose access
     #[arg(long, value_name = "N")]
     max_lost: Option<u64>,
@@ -119,14 +109,10 @@ impl Input {
         let saved = sources.iter().find(|source| PlanFile::is_plan(source));
         let saved = saved.map(PlanFile::parse).transpose()?;
         let alters_plan = self.prune
-            || self.fail_on_drift && saved.as_ref().is_some_and(|it| !it.request.fail_on_drift())
-            || !self.overwrite.is_empty()
-            || self.strict_names && saved.as_ref().is_some_and(|it| !it.request.strict_names())
-            || self.input_label.is_some()
+            || self.overwrite.events().is_some()
             || self.accept_machines
             || self.renumber
-            || self.safeguards.undo_revocations().is_some()
-            || self.safeguards.keep_restrictions().is_some();
+            || self.safeguards.undo_revocations().is_some();
         if saved.is_some() && (alters_plan || sources.len() > 1) {
             return Err(Failure::usage(
                 "a saved plan cannot be combined with other files, or with options such as \
@@ -138,19 +124,14 @@ impl Input {
             None => {
                 let (settings, sources) = parse(&sources)?;
                 let prune = if self.prune { sources.pruned_sections()? } else { Vec::new() };
-                let label = self.input_label.or_else(|| input_label(&self.files));
-                let overwrite = Vec::from_iter(self.overwrite.iter().map(u64::to_string));
                 (
                     v1::ApplyRequest {
                         settings: Some(settings),
                         prune,
                         undo_revocations: self.safeguards.undo_revocations(),
-                        keep_restrictions: self.safeguards.keep_restrictions(),
-                        refuse_unchecked: self.safeguards.refuse_unchecked(),
                         fail_on_drift: self.fail_on_drift.then_some(true),
-                        overwrite: (!overwrite.is_empty()).then(|| overwrite.into()),
+                        overwrite: self.overwrite.events(),
                         strict_names: self.strict_names.then_some(true),
-                        input_label: label,
                         accept_machines: self.accept_machines.then_some(true),
                         renumber: self.renumber.then_some(true),
                         ..Default::default()
@@ -193,13 +174,9 @@ impl Submission {
                  without --prune",
             ));
         }
-        let mut response = self.post::<O>().await;
-        // An older controller records no deleted users, so it needs no label.
-        if response.as_ref().is_err_and(|it| refuses_field(&it.detail, "inputLabel")) {
-            self.request.input_label = None;
-            response = self.post::<O>().await;
-        }
-        let explain = |failure| drift::report(global, &self.request, self.sources.locate(failure));
+        let response = self.post::<O>().await;
+        let explain =
+            |failure| drift::report(global, &self.request.overwrite, self.sources.locate(failure));
         let plan = response.map_err(explain)?;
         self.request.planned_at.clone_from(&plan.planned_at);
         Ok(plan)
@@ -251,12 +228,7 @@ impl Plan {
 impl Apply {
     pub async fn run(self, global: &Global) -> Result<(), Failure> {
         let mut submission = self.input.open(global).await?;
-        let is_saved = !submission.request.planned_at.is_empty();
         let mut plan = submission.send::<SettingsPlan>(global).await?;
-        if ask_to_keep_restrictions(&plan, !self.yes && !is_saved)? {
-            submission.request.keep_restrictions = Some(true);
-            plan = submission.send::<SettingsPlan>(global).await?;
-        }
         if plan.changes.is_empty() {
             // The controller records the revocations and the names that the files have. A reader may still run this.
             match submission.send::<SettingsApply>(global).await {

@@ -22,23 +22,12 @@ pub struct PlanFile {
     tenant: String,
     tenant_id: String,
     pub request: v1::ApplyRequest,
-    /// A field of the request. An older `cvlanctl` ignores it only here.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    input_label: Option<String>,
 }
 
 impl PlanFile {
-    pub fn new(controller: &str, tenant: v1::Tenant, mut request: v1::ApplyRequest) -> Self {
+    pub fn new(controller: &str, tenant: v1::Tenant, request: v1::ApplyRequest) -> Self {
         let (controller, tenant_id) = (controller.to_owned(), tenant.id);
-        let input_label = request.input_label.take();
-        Self {
-            cvlan_plan: FORMAT,
-            controller,
-            tenant: tenant.slug,
-            tenant_id,
-            request,
-            input_label,
-        }
+        Self { cvlan_plan: FORMAT, controller, tenant: tenant.slug, tenant_id, request }
     }
 
     pub fn is_plan(source: &Source) -> bool {
@@ -51,15 +40,13 @@ impl PlanFile {
             invalid(format!("{name} is not a usable plan: {cause}"))
                 .hint("save it again with `cvlanctl plan FILE --out PLANFILE`")
         };
-        let mut plan: Self =
-            serde_json::from_str(text).map_err(|error| unusable(error.to_string()))?;
+        let plan: Self = serde_json::from_str(text).map_err(|error| unusable(error.to_string()))?;
         if plan.cvlan_plan != FORMAT {
             return Err(unusable(format!(
                 "it has format {}, which this cvlanctl cannot read",
                 plan.cvlan_plan
             )));
         }
-        plan.request.input_label = plan.input_label.take();
         match plan.request.planned_at.parse::<Checkpoint>() {
             Ok(_) => Ok(plan),
             Err(error) => Err(unusable(format!("plannedAt: {error}"))),

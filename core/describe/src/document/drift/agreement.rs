@@ -3,7 +3,6 @@
 //! A document agrees only about the settings that it manages, so one repository never ends the drift of another.
 
 use super::exists;
-use super::repository::History;
 use super::reused_names::{former_slot, occupant};
 use crate::document::entries::{Entries, EntryId, entries_of, route_key};
 use crate::document::export::node_name_by_id;
@@ -13,7 +12,7 @@ use crate::document::references::all_terms;
 use crate::document::renamed::{current_name, ids_in, key_by_id};
 use cvlan_core::dns::DnsName;
 use cvlan_core::id::{CvlanId, GroupId, NodeId, UserId};
-use cvlan_core::rules::LEVEL_12;
+use cvlan_core::rules::{LEVEL_12, LEVEL_14};
 use cvlan_core::settings::drift::{DriftEntry, Identity, Part, Slot, overwrites};
 use cvlan_core::settings::{Lookup, Plan, ResourceKind};
 use cvlan_core::state::ledger::{EntryKey, Setting};
@@ -35,28 +34,33 @@ pub(in crate::document) fn acknowledge(
     plan: &mut Plan,
 ) {
     let Some(settings) = &request.settings else { return };
-    let has_event = plan.basis.acknowledged.is_some();
-    let has_pipeline = before.tenant.ledger.has_pipeline();
-    // An apply without the check writes no event for its agreement alone.
-    let is_files = request.fail_on_drift()
-        || !has_pipeline && has_event && before.state.system.feature_level >= LEVEL_12;
-    let mut agreed = Vec::new();
-    if is_files {
-        let scope = Scope::new(planner, request, settings);
-        agreed = agreed_edits(&scope, before, wanted, plan);
+    let (ledger, level) = (&before.tenant.ledger, before.state.system.feature_level);
+    // Below feature level 14, only the option tells a pipeline from a user's apply in an emergency.
+    let is_pipeline = planner.is_api_key || request.fail_on_drift();
+    let stands_for_files = match ledger.is_applied_by_api_key() {
+        Some(has_api_key) => planner.is_api_key || !has_api_key,
+        None => is_pipeline || !ledger.has_pipeline(),
+    };
+    if level < LEVEL_12 || !stands_for_files {
+        return;
     }
-    agreed.extend(History::new(planner, settings).record(has_event));
-    let is_new =
-        planner.new_devices.is_some() || !plan.items.is_empty() || has_event || !has_pipeline;
-    if agreed.is_empty() && !(is_files && is_new) {
+
+    let agreed = agreed_edits(&Scope::new(planner, request, settings), before, wanted, plan);
+    let checked_drift = (is_pipeline || level >= LEVEL_14).then_some(true);
+    let by_api_key = (level >= LEVEL_14).then_some(planner.is_api_key);
+    let is_first =
+        is_pipeline && (!ledger.has_pipeline() || by_api_key > ledger.is_applied_by_api_key());
+    let has_event = plan.basis.acknowledged.is_some() || !plan.items.is_empty();
+    if agreed.is_empty() && !has_event && !is_first && planner.new_devices.is_none() {
         return;
     }
     let references = plan.basis.acknowledged.get_or_insert_default();
     // The log looks for it in the first item.
-    references.items.splice(..0, planner.new_devices.clone().filter(|_| is_files));
+    references.items.splice(..0, planner.new_devices.clone());
     references.items.extend(agreed);
     references.outline = planner.outline;
-    references.checked_drift = request.fail_on_drift().then_some(true);
+    references.checked_drift = checked_drift;
+    references.by_api_key = by_api_key;
 }
 
 fn agreed_edits(
@@ -142,13 +146,6 @@ impl<'p> Scope<'p> {
         }
     }
 
-    /// The entries that a report's lines may add, because an edit has created or renamed their resource.
-    pub fn new_keys(&self) -> BTreeSet<EntryId> {
-        let edits = DriftEntry::all(&self.planner.original.ledger);
-        let edits = edits.filter(|it| it.is_creation() || it.part == Part::Name);
-        edits.filter_map(|it| Some((it.slot.kind, self.key_of(&it.slot)?))).collect()
-    }
-
     fn manages(&self, edit: &DriftEntry) -> bool {
         let kind = edit.slot.kind;
         let (planner, field) = (self.planner, edit.part.field());
@@ -157,7 +154,7 @@ impl<'p> Scope<'p> {
         }
         match &edit.slot.identity {
             Identity::Forgotten => {
-                return planner.overwritable.iter().any(|it| it.contains(&edit.event));
+                return planner.overwritable.named.contains(&edit.event);
             }
             Identity::DeletedUser(_) | Identity::NewDevices | Identity::Repositories => {
                 return false;

@@ -1,15 +1,11 @@
-//! `failOnDrift`: a plan fails if it would overwrite a setting that was changed outside the files since they last agreed with
-//! the tenant. `cvlan_core::settings::drift` records those changes.
+//! A plan fails if it would overwrite a setting that was changed outside the files since they last agreed with the tenant.
+//! `cvlan_core::settings::drift` records those changes.
 
 mod agreement;
-mod contents;
-mod fingerprint;
-mod label;
 mod lines;
 mod outdated;
 #[cfg(test)]
 mod property_tests;
-mod repository;
 mod reused_names;
 #[cfg(test)]
 mod skip_tests;
@@ -20,22 +16,25 @@ pub(super) use agreement::acknowledge;
 pub(super) use outdated::correct;
 
 use crate::document::PlanError;
-use crate::document::path::invalid;
+use crate::document::overwritable::parse_events;
 use crate::document::planner::Planner;
 use crate::document::renamed::ids_in;
-use cvlan_core::id::{CvlanId, GroupId, NodeId, UserId};
+use cvlan_core::id::{CvlanId, GroupId, NodeId, Seq, UserId};
 use cvlan_core::machine::Context;
 use cvlan_core::name::plural;
-use cvlan_core::rejection::{Rejection, level_needed};
-use cvlan_core::rules::{LEVEL_12, LEVEL_13, timestamp};
+use cvlan_core::rejection::Rejection;
+use cvlan_core::rules::timestamp;
 use cvlan_core::settings::drift::{DriftEntry, Identity, Overwrite, Part, Slot, overwrites};
-use cvlan_core::settings::{Action, Lookup, Plan, SettingNames};
+use cvlan_core::settings::{Action, Lookup, Plan, ResourceKind, SettingNames};
+use cvlan_core::settings::{later_restrictions, undone_restrictions};
 use cvlan_core::state::State;
 use cvlan_core::state::ledger::Entry;
+use cvlan_proto::StringList;
 use cvlan_proto::v1::{self, FieldChange, ResourceChange};
 use outdated::Correction;
 use reused_names::ReusedNames;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use uuid::Uuid;
 
 /// Maximum number of edits in a report.
@@ -44,39 +43,6 @@ const EDITS_MAX: usize = 1_000;
 const RESOURCES_MAX: usize = 20;
 /// Maximum number of edits in the rejection's sentence.
 const NAMED_MAX: usize = 3;
-const INPUT_LABEL_BYTES_MAX: usize = 63;
-
-/// The events that the plan may overwrite; `None` if the request does not check for drift.
-pub(super) fn parse_options(
-    request: &v1::ApplyRequest,
-    context: &Context,
-) -> Result<Option<BTreeSet<u64>>, Rejection> {
-    let label = request.input_label();
-    let is_plain = label.bytes().all(|it| it.is_ascii_alphanumeric() || it == b'-');
-    if !is_plain || label.len() > INPUT_LABEL_BYTES_MAX {
-        return Err(invalid(format!(
-            "`inputLabel` may have at most {INPUT_LABEL_BYTES_MAX} letters, digits and hyphens"
-        )));
-    }
-    if !request.fail_on_drift() {
-        let is_stray = request.overwrite.is_some() || request.strict_names();
-        return if is_stray {
-            Err(invalid("`overwrite` and `strictNames` require `failOnDrift`"))
-        } else {
-            Ok(None)
-        };
-    }
-    if request.keep_restrictions() {
-        return Err(invalid("`failOnDrift` and `keepRestrictions` exclude each other; remove one"));
-    }
-    level_needed(context.level, if request.strict_names() { LEVEL_13 } else { LEVEL_12 })?;
-    let parse = |text: String| {
-        text.parse()
-            .map_err(|_| invalid(format!("`overwrite`: {text:?} is not the number of an event")))
-    };
-    let texts = request.overwrite.clone().into_iter().flat_map(Vec::<String>::from);
-    texts.map(parse).collect::<Result<_, _>>().map(Some)
-}
 
 /// An item of the plan, with its parts that overwrite an edit which the caller has not named.
 struct Conflict<'p> {
@@ -84,24 +50,37 @@ struct Conflict<'p> {
     overwrites: Vec<Overwrite>,
 }
 
-/// Fails if the reviewed plan overwrites an edit that is not among `named`, or if the submitted document had to be corrected.
+/// Fails if the reviewed plan overwrites an edit that is not overwritable, or if the submitted document had to be corrected.
 pub(super) fn check(
     planner: &Planner,
     documents: (&v1::Settings, &v1::ApplyRequest),
     corrections: &[Correction],
     before: (&State, &Context),
     plan: &Plan,
-    named: &BTreeSet<u64>,
 ) -> Result<(), PlanError> {
     let (state, context) = before;
     let lookup = Lookup::new(state, planner.tenant_id)?;
     // The plan undoes a revocation only if the caller has asked for that.
     let undone = BTreeSet::from_iter(&plan.basis.undone);
-    let is_named = |it: &DriftEntry| named.contains(&it.event) || undone.contains(&it.entry.seq.0);
+    let is_named =
+        |it: &DriftEntry| planner.overwritable.covers(it) || undone.contains(&it.entry.seq.0);
     let reused = ReusedNames::of(lookup.tenant, &plan.items);
     let forgotten = Slot::FORGOTTEN.edits(&lookup.tenant.ledger);
+    let mut restrictions = match planner.overwritable.has_seen_any() {
+        true => undone_restrictions(lookup, &plan.items).into_iter(),
+        false => Vec::new().into_iter(),
+    };
     let conflicts = Vec::from_iter(plan.items.iter().map(|item| {
         let mut overwrites = overwrites(lookup, item);
+        // An edit that returns to the files' value cancels the earlier ones, but an export may have the value in between.
+        let is_cancellation = |entry: &Arc<Entry>| {
+            let kind = ResourceKind::parse(&item.kind);
+            kind.and_then(|it| planner.overwritable.has_seen(it, entry)) == Some(false)
+                && overwrites.iter().flat_map(|it| &it.edits).all(|it| it.entry.seq != entry.seq)
+        };
+        let cancellations = restrictions.next().into_iter().flatten().filter(is_cancellation);
+        let cancellations = as_overwrite(item, cancellations);
+        overwrites.push(cancellations);
         overwrites.extend(reused.overwrites(item));
         overwrites.push(Overwrite { change: None, edits: forgotten.clone() });
         overwrites.iter_mut().for_each(|it| it.edits.retain(|edit| !is_named(edit)));
@@ -124,7 +103,7 @@ pub(super) fn check(
     let patch = lines::patch(planner, documents, (state, context), &rest, &needed)?;
     drift.put = Some(patch.put);
     drift.remove = Some(patch.remove);
-    let mut rejection = rejection(&drift);
+    let mut rejection = rejection(&drift, "the files would overwrite", "made outside them");
     let events = BTreeSet::from_iter(corrections.iter().map(|it| it.event));
     let mut edits = DriftEntry::all(&lookup.tenant.ledger).filter(|_| planner.shows_users);
     let deletion = edits.find_map(|edit| match (edit.slot.identity, edit.part) {
@@ -137,9 +116,9 @@ pub(super) fn check(
         rejection.detail += &format!(
             "; event {event} deleted user {name}, so overwriting it gives that user's entries to the next user with the name"
         );
-        if !planner.has_strict_names {
-            rejection.detail += ". To free the name instead, first apply the same files without it";
-        }
+        rejection.detail += &format!(
+            ". To mean that next user from now on, add `seen: {event}` to the entry under `users`"
+        );
     }
     if let Some(edit) = forgotten.iter().find(|it| !is_named(it)) {
         rejection.detail += &format!(
@@ -148,6 +127,40 @@ pub(super) fn check(
         );
     }
     Err(PlanError { rejection, drift: Some(Box::new(drift)) })
+}
+
+/// Fails if a revert to `moment` gives back access that a later change took away, unless `overwrite` names that change.
+pub fn check_revert(
+    lookup: Lookup<'_>,
+    items: &[ResourceChange],
+    moment: Seq,
+    overwrite: &Option<StringList>,
+    shows_users: bool,
+) -> Result<(), PlanError> {
+    let named = parse_events(overwrite)?;
+    let restrictions = items.iter().zip(later_restrictions(lookup, items, moment));
+    let conflicts = Vec::from_iter(restrictions.map(|(item, entries)| {
+        let unnamed = entries.into_iter().filter(|it| !named.contains(&it.seq.0));
+        Conflict { item, overwrites: vec![as_overwrite(item, unnamed)] }
+    }));
+    let states = [lookup.state];
+    let names = SettingNames { states: &states, tenant: lookup.tenant.record.id, shows_users };
+    let drift = list_edits(&conflicts, &[], &names);
+    if drift.edits.is_empty() {
+        return Ok(());
+    }
+    let rejection = rejection(&drift, "this revert would undo", "that took access away");
+    Err(PlanError { rejection, drift: Some(Box::new(drift)) })
+}
+
+/// Presents restrictions as edits of the whole item.
+fn as_overwrite(item: &ResourceChange, entries: impl Iterator<Item = Arc<Entry>>) -> Overwrite {
+    let edits = entries.filter_map(|entry| {
+        let slot = Slot::named(ResourceKind::parse(&item.kind)?, &item.id);
+        let part = Part::Field(entry.key.detail.clone());
+        Some(DriftEntry { slot, part, event: entry.seq.0, entry })
+    });
+    Overwrite { change: None, edits: edits.collect() }
 }
 
 /// For an id in a selector or in a list of members.
@@ -281,7 +294,7 @@ fn list_edits(
     }
 }
 
-fn rejection(drift: &v1::Drift) -> Rejection {
+fn rejection(drift: &v1::Drift, effect: &str, description: &str) -> Rejection {
     let count = drift.edits.len() + drift.omitted as usize;
     let events = drift.edits.iter().take(NAMED_MAX).map(|it| match it.author.as_str() {
         "" => format!("event {}", it.event),
@@ -289,7 +302,7 @@ fn rejection(drift: &v1::Drift) -> Rejection {
     });
     let events = Vec::from_iter(events.chain((count > NAMED_MAX).then(|| "…".to_owned())));
     let detail = format!(
-        "the files would overwrite {} made outside them ({}), so nothing was applied",
+        "{effect} {} {description} ({}), so nothing was applied",
         plural(count, "edit"),
         events.join(", ")
     );

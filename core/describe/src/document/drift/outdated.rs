@@ -1,12 +1,10 @@
 //! Corrects the entries that an edit has outdated, although no plan could undo that edit: a node has another owner, a user was
 //! deleted, or a provider has taken over a group's users.
 //!
-//! A plan without the check skips such an entry, or applies it to the next holder of the name. A checked plan fails. It first plans
-//! the corrected document, so that one report has all edits, and its lines need copying only once.
+//! Skipping such an entry could leave a stolen machine enabled, so the plan fails. It first plans the corrected document, so that
+//! one report has all edits, and its lines need copying only once.
 
-use super::contents::user_of;
 use super::exists;
-use super::repository::{Deletion, History};
 use crate::document::entries::{Entries, EntryId, entries_of, with_entries};
 use crate::document::export::{export, owner_name};
 use crate::document::nodes::names_owner;
@@ -20,7 +18,7 @@ use cvlan_core::settings::{Action, Lookup, ResourceKind};
 use cvlan_core::state::ledger::{Entry, EntryKind, Setting};
 use cvlan_proto::v1::{self, FieldChange, ResourceChange};
 use serde_json::{Value, json};
-use std::cell::{LazyCell, OnceCell};
+use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -34,17 +32,15 @@ pub(in crate::document) struct Correction {
     pub(super) change: ResourceChange,
 }
 
-/// Returns the corrected document, unless the plan is unchecked or nothing is outdated. The renames must have been planned.
+/// Returns the corrected document, unless nothing is outdated. The renames must have been planned.
 pub(in crate::document) fn correct(
     planner: &Planner,
     settings: &v1::Settings,
 ) -> Result<(Option<v1::Settings>, Vec<Correction>), Rejection> {
-    let Some(named) = &planner.overwritable else { return Ok((None, Vec::new())) };
     let mut corrector = Corrector {
         planner,
-        named,
+        named: &planner.overwritable.named,
         submitted: settings,
-        history: OnceCell::new(),
         entries: entries_of(settings),
         corrections: Vec::new(),
     };
@@ -61,8 +57,6 @@ struct Corrector<'p> {
     planner: &'p Planner,
     named: &'p BTreeSet<u64>,
     submitted: &'p v1::Settings,
-    /// Only a document that names a deleted user needs it.
-    history: OnceCell<History<'p>>,
     entries: Entries,
     corrections: Vec<Correction>,
 }
@@ -223,7 +217,7 @@ impl Corrector<'_> {
         }
     }
 
-    /// The deletion of the user with this name, unless the entry's repository has agreed with it, or overwrites it.
+    /// The deletion of the user with this name, unless the document has seen it, or overwrites it.
     fn deletion(&self, user: &str, id: &EntryId) -> Option<Cause> {
         self.unagreed_deletion(user, id.0).filter(|it| !self.named.contains(&it.0))
     }
@@ -232,15 +226,8 @@ impl Corrector<'_> {
         // Otherwise the plan is refused, with the same error for every name.
         let is_visible = self.planner.shows_users || kind == ResourceKind::Node;
         let cause = self.last_edit(&Slot::deleted_user(user), &Part::Existence);
-        cause.filter(|_| is_visible).filter(|(event, entry)| {
-            if self.planner.has_strict_names {
-                return true;
-            }
-            let history = self.history.get_or_init(|| History::new(self.planner, self.submitted));
-            let deletion =
-                Deletion { user: user.to_owned(), id: entry.values.concat(), event: *event };
-            !history.frees(&deletion, kind)
-        })
+        let seen = self.submitted.users.get(user).and_then(|it| it.seen);
+        cause.filter(|(event, _)| is_visible && seen < Some(*event))
     }
 
     /// The edit that took the id of a deleted node or user out of a rule. A plan skips such an id, unless it restricts access.
@@ -292,6 +279,15 @@ impl Corrector<'_> {
         };
         self.corrections.push(Correction { event: *event, entry: entry.clone(), change });
         self.entries.extend(corrected.map(|it| (id.clone(), it)));
+    }
+}
+
+/// The user whose entry this is, or who owns its node.
+fn user_of<'e>((kind, key): &'e EntryId, entry: &'e Value) -> Option<&'e str> {
+    match kind {
+        ResourceKind::User => Some(key),
+        ResourceKind::Node => entry.get("owner")?.as_str(),
+        _ => None,
     }
 }
 

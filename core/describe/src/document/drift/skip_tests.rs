@@ -1,19 +1,15 @@
 //! Entries that a plan cannot match: new owners, deleted users and their namesakes, and machines that are gone.
 
-use super::parse_options;
 use super::tests::{NONE, Pipeline as _, by_hand, checked, drift, edit_rules, overwriting};
 use super::tests::{repository, routed, set_rule, with_lines};
 use crate::document::app_tests::revert_to;
 use crate::document::tests::{Documents as _, add_office, key, office, request};
-use cvlan_core::change::{ChangeCommand, Origin};
 use cvlan_core::group::GroupCommand;
-use cvlan_core::id::{Epoch, Seq};
-use cvlan_core::machine::{Context, StateMachine as _};
+use cvlan_core::machine::StateMachine as _;
 use cvlan_core::node::{IssueConfig, NodeCommand};
 use cvlan_core::route::RouteCommand;
 use cvlan_core::rules::LEVEL_12;
 use cvlan_core::settings::Intent;
-use cvlan_core::settings::drift::Slot;
 use cvlan_core::testing::fleet::{ROUTE, delete, group_of, route_via, update};
 use cvlan_core::testing::policy::rule;
 use cvlan_core::testing::{
@@ -49,15 +45,6 @@ fn copy_lines(w: &mut World, files: &v1::Settings, events: &[u64]) -> v1::Settin
     let files = with_lines(files, &w.run(&checked(files)).unwrap_err().drift.unwrap());
     w.run(&checked(&files)).unwrap();
     files
-}
-
-/// A repository whose files have names, as `cvlanctl` sends it.
-fn labelled(label: &str, settings: &Value) -> v1::ApplyRequest {
-    v1::ApplyRequest { input_label: Some(label.to_owned()), ..repository(settings.clone()) }
-}
-
-fn strict(label: &str, settings: &Value) -> v1::ApplyRequest {
-    v1::ApplyRequest { strict_names: Some(true), ..labelled(label, settings) }
 }
 
 /// Makes `n` a new machine with the name `web`.
@@ -107,44 +94,6 @@ fn one_report_has_the_owner_and_the_other_edits_of_a_machine() {
         copy_lines(&mut w, &files, &events);
         assert_eq!(w.exported(), edited);
     }
-}
-
-#[test]
-fn a_plan_without_the_check_takes_nothing_from_a_machine_with_another_owner() {
-    let mut w = office();
-    w.ok(user_create(Some(1), 2, "bob", "basic"));
-    let (mut w, _) = routed(w);
-    w.ok(update(1, json!({"owner": "bob"})));
-    for (name, entry) in
-        [("web", json!({"owner": "ann"})), ("www", json!({"owner": "ann", "was": "web"}))]
-    {
-        let name = format!("net/{name}");
-        for (section, entries) in [
-            ("groups", json!({"ops": {"nodes": [name, "net/printer"]}})),
-            ("names", json!({"net/files": {"to": [name, "printer"]}})),
-        ] {
-            let files = request(json!({"nodes": {&name: entry}, section: entries}), &[]);
-            assert_eq!(
-                w.run(&files).unwrap_err().rejection.code,
-                "change_conflict",
-                "{name} {section}"
-            );
-        }
-    }
-    // A commit still takes the machine out of its group.
-    let files = json!({"nodes": {"net/web": {"owner": "ann"}}, "groups": {"ops": {"nodes": []}}});
-    assert_eq!(w.run(&request(files, &[])).unwrap(), ["owner_differs"]);
-    assert!(w.first_tenant().group_find("ops").unwrap().nodes.is_empty());
-}
-
-#[test]
-fn a_plan_without_the_check_does_not_agree_to_what_it_skips() {
-    let (mut w, _) = routed(office());
-    let files = |owner: Value, text| json!({"nodes": {"net/web": owner}, "groups": {"ops": {"nodes": ["net/web"], "description": text}}});
-    w.ok(update(1, json!({"owner": "ann"})));
-    let event = edit_group(&mut w, json!({"removeNodes": [node(1).text()]}));
-    w.run(&request(files(json!({}), "changed"), &[])).unwrap();
-    assert_eq!(drift(&mut w, &repository(files(json!({"owner": "ann"}), "changed"))), [event]);
 }
 
 #[test]
@@ -207,7 +156,7 @@ fn places() -> [[Value; 2]; 5] {
 }
 
 #[test]
-fn a_deleted_user_fails_each_repository_until_it_drops_the_name() {
+fn a_deleted_users_name_gives_nothing_until_the_files_have_seen_the_deletion() {
     for (index, [named, dropped]) in places().into_iter().enumerate() {
         let mut w = office();
         w.ok(user_create(Some(1), 2, "bob", "basic"));
@@ -232,413 +181,17 @@ fn a_deleted_user_fails_each_repository_until_it_drops_the_name() {
 
         assert_eq!(drift(&mut w.clone(), &overwriting(&[event], &named)), NONE, "{index}");
         assert_eq!(drift(&mut w, &dropped), NONE, "{index}");
-        assert_eq!(drift(&mut w, &named), NONE, "{index}");
-    }
-}
-
-/// Each case has a repository without the policy, and then the same after a commit has dropped `ann`.
-#[test]
-fn a_repository_agrees_with_a_deletion_only_for_itself() {
-    let ops = json!({"ops": {"description": "on call"}});
-    let pc = json!({"owner": "ann", "tags": ["admin"]});
-    let web = json!({"description": "www"});
-    for [named, dropped] in [
-        [json!({"users": {"ann": {"role": "member"}, "eve": {}}}), json!({"users": {"eve": {}}})],
-        [
-            json!({"users": {"ann": {"role": "member"}, "bob": {}}, "groups": ops}),
-            json!({"users": {"eve": {}}, "groups": ops}),
-        ],
-        [json!({"nodes": {"net/pc": pc, "net/web": web}}), json!({"nodes": {"net/web": web}})],
-    ] {
-        let mut w = office();
-        w.ok(user_create(Some(1), 2, "bob", "basic"));
-        let [named, dropped] = [named, dropped].map(|it| labelled("1d-acme", &it));
-        w.run(&named).unwrap();
-        let deletion = delete_user(&w, "ann");
-        let event = by_hand(&mut w, deletion);
-
-        let people =
-            json!({"nodes": {"net/web": {"tags": []}}, "users": {"bob": {"role": "basic"}}});
-        // The last one is a single file of the repository.
-        for other in [people, json!({"cvlans": {"net": {}}, "policy": {}}), json!({"groups": ops})]
-        {
-            w.run(&overwriting(&[event], &repository(other))).unwrap();
-        }
-        w.ok(user_create(Some(1), 3, "ann", "basic"));
-        w.restart();
-        assert_eq!(drift(&mut w, &named), [event]);
-
-        w.run(&dropped).unwrap();
-        let agreed = w.seq;
-        w.run(&dropped).unwrap();
-        assert_eq!(w.seq, agreed, "an unchanged repository writes no event");
-        w.restart();
-        assert_eq!(drift(&mut w, &named), NONE);
-
-        let deletion = delete_user(&w, "ann");
-        let event = by_hand(&mut w, deletion);
-        assert_eq!(drift(&mut w, &named), [event]);
-        assert_eq!(drift(&mut w, &overwriting(&[event], &named)), NONE);
-        assert_eq!(drift(&mut w, &named), NONE);
+        assert_eq!(drift(&mut w, &named), [event], "{index}");
+        let mut confirmed = named.clone();
+        let users = &mut confirmed.settings.as_mut().unwrap().users;
+        users.entry("ann".to_owned()).or_default().seen = Some(event);
+        assert_eq!(drift(&mut w, &confirmed), NONE, "{index}");
     }
 }
 
 #[test]
-fn a_repository_is_not_taken_for_another_that_overlaps_it() {
-    let cvlans = json!({"net": {"selfService": false}});
-    for other in [
-        json!({"users": {"bob": {}}}),
-        json!({"users": {"ann": {"role": "basic"}}}),
-        json!({"users": {"eve": {"role": "basic"}}, "cvlans": cvlans}),
-        json!({"cvlans": cvlans}),
-        json!({}),
-    ] {
-        let mut w = office();
-        w.ok(user_create(Some(1), 2, "bob", "basic"));
-        let users = json!({"ann": {"role": "member"}, "bob": {"role": "basic"}});
-        let files = repository(json!({"users": users, "cvlans": cvlans}));
-        w.run(&files).unwrap();
-        let deletion = delete_user(&w, "ann");
-        let event = by_hand(&mut w, deletion);
-        w.ok(user_create(Some(1), 3, "ann", "basic"));
-        w.run(&repository(other.clone())).unwrap();
-        assert_eq!(drift(&mut w, &files), [event], "{other}");
-        let detail = w.run(&files).unwrap_err().rejection.detail;
-        assert!(detail.contains(&format!("event {event} deleted user ann")), "{detail}");
-    }
-}
-
-#[test]
-fn files_may_drop_their_only_user_and_list_a_namesake() {
-    let sections = [
-        ("users", json!({"ann": {"role": "member"}})),
-        ("nodes", json!({"net/pc": {"owner": "ann", "tags": ["admin"]}})),
-    ];
-    for (section, entries) in sections {
-        for rest in [json!({}), json!({"policy": {}}), json!({"groups": {"ops": {"users": []}}})] {
-            let mut w = office();
-            let mut named = rest.clone();
-            named[section] = entries.clone();
-            let named = repository(named);
-            w.run(&named).unwrap();
-            let deletion = delete_user(&w, "ann");
-            let event = by_hand(&mut w, deletion);
-            assert_eq!(drift(&mut w, &named), [event], "{section} {rest}");
-
-            w.run(&repository(rest.clone())).unwrap();
-            w.ok(user_create(Some(1), 3, "ann", "basic"));
-            assert_eq!(drift(&mut w, &named), NONE, "{section} {rest}");
-        }
-    }
-}
-
-#[test]
-fn a_single_file_frees_no_name_for_its_repository() {
-    let sections = [
-        ("users", "ann", json!({"role": "member"})),
-        ("nodes", "net/pc", json!({"owner": "ann", "tags": ["admin"]})),
-        ("groups", "dba", json!({"users": ["ann"]})),
-    ];
-    for (section, key, entry) in sections {
-        for file in [
-            json!({}),
-            json!({"policy": {}}),
-            json!({"cvlans": {"net": {}}, "policy": {}}),
-            json!({"groups": {"ops": {"users": []}}}),
-            json!({"users": {"bob": {"role": "basic"}}, "nodes": {"net/web": {"tags": []}}}),
-        ] {
-            let mut w = office();
-            w.ok(user_create(Some(1), 2, "bob", "basic"));
-            let mut all = file.clone();
-            all[section][key] = entry.clone();
-            let all = labelled("directory", &all);
-            w.run(&all).unwrap();
-            let deletion = delete_user(&w, "ann");
-            let event = by_hand(&mut w, deletion);
-
-            w.run(&labelled("file", &file)).unwrap();
-            w.run(&repository(file.clone())).unwrap();
-            w.ok(user_create(Some(1), 3, "ann", "basic"));
-            w.restart();
-            assert_eq!(drift(&mut w, &all), [event], "{section} {file}");
-
-            let mut dropped = file.clone();
-            if section == "groups" {
-                dropped[section][key] = json!({"users": []});
-            }
-            let mut all = dropped.clone();
-            all[section][key] = entry.clone();
-            w.run(&labelled("directory", &dropped)).unwrap();
-            assert_eq!(drift(&mut w, &labelled("directory", &all)), NONE, "{section} {file}");
-        }
-    }
-}
-
-/// No request has a label, as with standard input or an older `cvlanctl`.
-#[test]
-fn a_part_of_the_files_frees_no_name_for_all_of_them() {
-    let mentions = [
-        ("users", "ann", json!({"role": "member"})),
-        ("nodes", "net/pc", json!({"owner": "ann", "tags": ["admin"]})),
-        ("groups", "dba", json!({"users": ["ann"]})),
-        ("policy", "rules", json!([rule("r allow tcp/22 from user:ann to any")])),
-    ];
-    let omitted = [
-        ("users", "eve", json!({})),
-        ("users", "tom", json!({})),
-        ("nodes", "net/tv", json!({})),
-        ("groups", "ops", json!({})),
-        ("cvlans", "net", json!({})),
-        ("names", "net/WIKI.example.com", json!({"to": ["192.0.2.7"]})),
-    ];
-    let with = |files: &Value, (section, key, entry): &(&str, &str, Value)| {
-        let mut files = files.clone();
-        files[section][key] = entry.clone();
-        files
-    };
-    let part = json!({
-        "users": {"bob": {"role": "basic"}},
-        "nodes": {"net/web": {"tags": []}},
-        "groups": {"other": {"users": []}},
-        "policy": {},
-    });
-    let cases = mentions.iter().flat_map(|a| omitted.iter().map(move |b| (a, b)));
-    for ((mention, omitted), has_fingerprint) in cases.flat_map(|it| [(it, true), (it, false)]) {
-        // Only a fingerprint shows that the files have awaited a user.
-        if omitted.1 == "tom" && !has_fingerprint {
-            continue;
-        }
-        let mut w = office();
-        w.ok(user_create(Some(1), 2, "bob", "basic"));
-        // A name that was used again is like any other.
-        w.ok(user_create(Some(1), 5, "eve", "basic"));
-        w.ok(delete_user(&w, "eve"));
-        w.ok(user_create(Some(1), 4, "eve", "basic"));
-        let mut dropped = with(&part, omitted);
-        let stale = repository(with(&dropped, mention));
-        if has_fingerprint {
-            w.run(&stale).unwrap();
-            dropped["groups"]["dba"] = json!({"users": []});
-        } else {
-            w.run(&request(with(&json!({"groups": {"other": {}}}), omitted), &[])).unwrap();
-        }
-        let deletion = delete_user(&w, "ann");
-        let event = by_hand(&mut w, deletion);
-
-        w.run(&repository(part.clone())).unwrap();
-        w.ok(user_create(Some(1), 3, "ann", "basic"));
-        w.restart();
-        assert_eq!(drift(&mut w, &stale), [event], "{mention:?} {omitted:?}");
-
-        // A part that follows all of the files takes nothing back.
-        w.run(&repository(dropped)).unwrap();
-        w.run(&repository(with(&part, &("users", "awaited", json!({}))))).unwrap();
-        assert_eq!(drift(&mut w, &stale), NONE, "{mention:?} {omitted:?}");
-    }
-}
-
-#[test]
-fn the_commit_that_uses_a_name_again_may_also_add_remove_and_rename_entries() {
-    let mut w = office();
-    w.ok(user_create(Some(1), 2, "bob", "basic"));
-    w.ok(delete_user(&w, "ann"));
-    let files = |users: Value, groups: Value| {
-        repository(json!({"users": users, "groups": groups, "policy": {}}))
-    };
-    for commit in 0..40 {
-        let users = json!({"bob": {}, format!("awaited{commit}"): {}});
-        w.run(&files(users, json!({"ops": {}}))).unwrap();
-    }
-    assert_eq!(Slot::REPOSITORIES.edits(&w.first_tenant().ledger).len(), 32);
-
-    w.now_ms += 1;
-    w.ok(user_create(Some(1), 3, "ann", "basic"));
-    w.ok(user_create(Some(1), 4, "eve", "basic"));
-    let users = json!({"ann": {"role": "member"}, "eve": {"role": "member"}, "tom": {}});
-    let groups = json!({"dba": {"users": ["ann"]}, "oncall": {"was": "ops"}});
-    assert_eq!(drift(&mut w, &files(users, groups)), NONE);
-}
-
-/// The labels of three commits: the same files, none, an upgraded `cvlanctl`, temporary files, and a second checkout.
-const LABELS: [[&str; 3]; 5] = [
-    ["1d-0-a"; 3],
-    [""; 3],
-    ["", "", "1d-0-a"],
-    ["1f-a-0", "1f-b-0", "1f-c-0"],
-    ["1d-0-a", "1d-0-b", "1d-0-a"],
-];
-
-#[test]
-fn files_may_drop_a_name_before_its_user_is_deleted() {
-    for (labels, [named, dropped]) in LABELS.iter().flat_map(|a| places().map(|b| (a, b))) {
-        let mut w = office();
-        w.ok(user_create(Some(1), 2, "bob", "basic"));
-        for settings in [&dropped, &named, &dropped, &named] {
-            w.run(&labelled(labels[0], settings)).unwrap();
-        }
-        let mut stale = w.clone();
-        w.run(&labelled(labels[1], &dropped)).unwrap();
-        let reused = labelled(labels[2], &named);
-
-        let [_, event] = [&mut w, &mut stale].map(|w| {
-            let deletion = delete_user(w, "ann");
-            let event = by_hand(w, deletion);
-            w.ok(user_create(Some(1), 3, "ann", "basic"));
-            w.restart();
-            event
-        });
-        assert_eq!(drift(&mut w, &reused), NONE, "{labels:?} {named}");
-        assert_eq!(drift(&mut stale, &reused), [event], "{labels:?} {named}");
-    }
-}
-
-#[test]
-fn the_commit_that_uses_a_name_again_may_list_older_users() {
-    let named = json!({"users": {"ann": {"role": "member"}}, "policy": {}});
-    let exported =
-        json!({"users": {"ann": {"role": "member"}, "bob": {}, "tom": {}}, "policy": {}});
-    for labels in LABELS {
-        let mut w = office();
-        w.ok(user_create(Some(1), 2, "bob", "basic"));
-        w.run(&labelled(labels[0], &named)).unwrap();
-        w.ok(delete_user(&w, "ann"));
-        w.run(&labelled(labels[1], &json!({"policy": {}}))).unwrap();
-        assert_eq!(drift(&mut w, &labelled(labels[2], &exported)), NONE, "{labels:?}");
-    }
-}
-
-#[test]
-fn a_revert_may_use_a_name_again_if_the_same_files_have_dropped_it() {
-    let mut w = office();
-    w.ok(user_create(Some(1), 2, "bob", "basic"));
-    let named = json!({"users": {"bob": {}}, "groups": {"dba": {"users": ["ann"]}}, "policy": {}});
-    w.run(&labelled("1d-a", &named)).unwrap();
-    w.run(&labelled("1d-a", &json!({"policy": {}}))).unwrap();
-    w.ok(delete_user(&w, "ann"));
-    w.ok(user_create(Some(1), 3, "ann", "basic"));
-    assert_eq!(drift(&mut w, &labelled("1d-a", &named)), NONE);
-}
-
-#[test]
-fn a_pipeline_may_check_its_plan_and_apply_without_the_check() {
-    let unchecked = |settings| v1::ApplyRequest { fail_on_drift: None, ..labelled("1d", settings) };
-    let cases = places();
-    for ([named, dropped], is_recorded) in cases.iter().flat_map(|it| [(it, true), (it, false)]) {
-        let mut w = office();
-        w.ok(user_create(Some(1), 2, "bob", "basic"));
-        is_recorded.then(|| w.run(&unchecked(named)).unwrap());
-        let deletion = delete_user(&w, "ann");
-        let event = by_hand(&mut w, deletion);
-        let check = |w: &World| drift(&mut w.clone(), &labelled("1d", named));
-        assert_eq!(check(&w), [event], "{named}");
-
-        w.run(&unchecked(dropped)).unwrap();
-        let seq = w.seq;
-        w.run(&unchecked(dropped)).unwrap();
-        assert_eq!(w.seq, seq, "an unchanged repository writes no event");
-        w.ok(user_create(Some(1), 3, "ann", "basic"));
-        assert_eq!(check(&w), NONE, "{named}");
-        w.run(&unchecked(named)).unwrap();
-        assert_eq!(check(&w), NONE, "{named}");
-    }
-}
-
-#[test]
-fn beside_a_pipeline_an_apply_without_the_check_may_name_a_user_but_frees_no_name() {
-    let unchecked = |settings| v1::ApplyRequest { fail_on_drift: None, ..labelled("1d", settings) };
-    let named = json!({"users": {"ann": {"role": "tenantadmin"}}, "policy": {}});
-    let dropped = json!({"groups": {"new": {}}, "policy": {}});
-    let mut w = office();
-    w.run(&labelled("1d", &json!({"policy": {}}))).unwrap();
-    w.run(&unchecked(&named)).unwrap();
-    let deletion = delete_user(&w, "ann");
-    let event = by_hand(&mut w, deletion);
-    w.run(&unchecked(&dropped)).unwrap();
-    assert_eq!(drift(&mut w, &labelled("1d", &named)), [event]);
-    w.run(&labelled("1d", &dropped)).unwrap();
-    assert_eq!(drift(&mut w, &labelled("1d", &named)), NONE);
-}
-
-#[test]
-fn only_the_same_files_free_a_name_without_listing_the_rest() {
-    let cvlans = json!({"net": {"selfService": false}});
-    let part = json!({"cvlans": cvlans, "groups": {"ops": {"description": "x"}}});
-    let mut all = part.clone();
-    all["users"] = json!({"ann": {"role": "member"}});
-    // Two other repositories with the same name, and one file of a generated document.
-    for (label, other) in [
-        ("1f-all-0", json!({})),
-        ("1f-all-0", json!({"cvlans": cvlans})),
-        ("1f-part-0", part.clone()),
-    ] {
-        let mut w = office();
-        w.run(&labelled("1f-all-0", &all)).unwrap();
-        let deletion = delete_user(&w, "ann");
-        let event = by_hand(&mut w, deletion);
-        w.run(&labelled(label, &other)).unwrap();
-        assert_eq!(drift(&mut w, &labelled("1f-all-0", &all)), [event], "{other}");
-    }
-}
-
-#[test]
-fn files_free_a_name_although_other_files_were_equal_first() {
-    let mut w = office();
-    let named = labelled("1f-all-0", &json!({"users": {"ann": {}}, "policy": {}}));
-    w.run(&named).unwrap();
-    w.ok(delete_user(&w, "ann"));
-    for label in ["1f-copy-0", "1f-all-0"] {
-        w.run(&labelled(label, &json!({"policy": {}}))).unwrap();
-    }
-    assert_eq!(drift(&mut w, &named), NONE);
-}
-
-#[test]
-fn a_commit_that_waited_while_its_user_was_deleted_fails() {
-    for (label, [named, without]) in ["1d", ""].into_iter().flat_map(|a| places().map(|b| (a, b))) {
-        let mut w = office();
-        w.ok(user_create(Some(1), 2, "bob", "basic"));
-        // The files have dropped an earlier user with this name, but have never named the second one.
-        for settings in [&named, &without] {
-            w.run(&labelled(label, settings)).unwrap();
-        }
-        w.ok(delete_user(&w, "ann"));
-        w.ok(user_create(Some(1), 3, "ann", "basic"));
-        w.run(&labelled(label, &without)).unwrap();
-
-        let deletion = delete_user(&w, "ann");
-        let event = by_hand(&mut w, deletion);
-        assert_eq!(drift(&mut w, &labelled(label, &named)), [event], "{named}");
-    }
-}
-
-#[test]
-fn with_strict_names_no_earlier_apply_frees_a_name() {
-    for (label, [named, dropped]) in ["1d", ""].into_iter().flat_map(|a| places().map(|b| (a, b))) {
-        let mut w = office();
-        w.ok(user_create(Some(1), 2, "bob", "basic"));
-        for n in [3, 4] {
-            for settings in [&named, &dropped] {
-                w.run(&labelled(label, settings)).unwrap();
-            }
-            let deletion = delete_user(&w, "ann");
-            let event = by_hand(&mut w, deletion);
-            assert_eq!(drift(&mut w, &strict(label, &named)), [event], "a waiting commit: {named}");
-            w.run(&labelled(label, &dropped)).unwrap();
-            w.ok(user_create(Some(1), n, "ann", "basic"));
-            assert_eq!(drift(&mut w, &strict(label, &named)), [event], "after a part: {named}");
-
-            let confirmed = overwriting(&[event], &strict(label, &named));
-            w.run(&overwriting(&[event], &strict(label, &dropped))).unwrap();
-            assert_eq!(drift(&mut w, &strict(label, &named)), [event], "another run: {named}");
-            w.run(&confirmed).unwrap();
-            assert_eq!(drift(&mut w, &confirmed), NONE, "the option may stay: {named}");
-        }
-    }
-}
-
-#[test]
-fn with_strict_names_the_files_may_state_what_a_namesake_has() {
-    let with_role = |role| strict("1d", &json!({"users": {"ann": {"role": role}}}));
+fn the_files_may_state_what_a_namesake_has() {
+    let with_role = |role| repository(json!({"users": {"ann": {"role": role}}}));
     let mut w = office();
     let deletion = delete_user(&w, "ann");
     let event = by_hand(&mut w, deletion);
@@ -646,84 +199,6 @@ fn with_strict_names_the_files_may_state_what_a_namesake_has() {
     w.run(&overwriting(&[event], &with_role("member"))).unwrap();
     assert_eq!(drift(&mut w, &with_role("member")), NONE);
     assert_eq!(drift(&mut w, &with_role("tenantadmin")), [event]);
-}
-
-#[test]
-fn strict_names_need_the_level_that_records_deletions() {
-    let context = Context {
-        epoch: Epoch([1; 16]),
-        next_seq: Seq(1),
-        time_ms: 0,
-        clock_ms: 0,
-        level: LEVEL_12,
-        supported_level: Rules::LEVEL,
-    };
-    parse_options(&labelled("1d", &json!({})), &context).unwrap();
-    let error = parse_options(&strict("1d", &json!({})), &context).unwrap_err();
-    assert_eq!(error.code, "feature_level");
-}
-
-#[test]
-fn unchanged_files_with_temporary_names_write_no_event() {
-    let mut w = office();
-    let files = json!({"users": {"ann": {"role": "member"}}});
-    w.run(&labelled("1f-a-0", &files)).unwrap();
-    let seq = w.seq;
-    w.run(&labelled("1f-b-0", &files)).unwrap();
-    assert_eq!(w.seq, seq);
-}
-
-#[test]
-fn a_busy_repository_neither_displaces_nor_speaks_for_one_with_the_same_label() {
-    let mut w = office();
-    let cvlans = json!({"net": {"selfService": false}});
-    let people = |users: Value| labelled("1d-a", &json!({"cvlans": cvlans, "users": users}));
-    let named = people(json!({"ann": {"role": "member"}, "bob": {"role": "basic"}}));
-    w.run(&named).unwrap();
-    let mut stale = w.clone();
-    w.run(&people(json!({"bob": {"role": "basic"}}))).unwrap();
-
-    let [_, event] = [&mut w, &mut stale].map(|w| {
-        let deletion = delete_user(w, "ann");
-        let event = by_hand(w, deletion);
-        for commit in 0..40 {
-            let groups = json!({"ops": {"description": "x"}, format!("g{commit}"): {}});
-            w.run(&labelled("1d-a", &json!({"cvlans": cvlans, "groups": groups}))).unwrap();
-        }
-        assert_eq!(Slot::REPOSITORIES.edits(&w.first_tenant().ledger).len(), 2);
-        event
-    });
-    assert_eq!(drift(&mut w, &named), NONE);
-    assert_eq!(drift(&mut stale, &named), [event]);
-}
-
-/// The pipeline last ran before the upgrade, or has never run.
-#[test]
-fn a_part_frees_no_name_for_files_that_have_no_fingerprint() {
-    let part = json!({"groups": {"ops": {"description": "x"}}});
-    for (label, bob) in [("1f-part", None), ("1d-copy", Some("bob")), ("", Some("bob"))] {
-        let mut w = office();
-        w.ok(user_create(Some(1), 2, "bob", "basic"));
-        let mut all = part.clone();
-        ["ann"].into_iter().chain(bob).for_each(|it| all["users"][it] = json!({}));
-        let deletion = delete_user(&w, "ann");
-        let event = by_hand(&mut w, deletion);
-        w.run(&labelled(label, &part)).unwrap();
-        assert_eq!(drift(&mut w, &labelled("1d-acme", &all)), [event], "{label}");
-    }
-}
-
-#[test]
-fn a_plan_agrees_with_no_deletion_that_follows_it() {
-    let mut w = office();
-    w.ok(user_create(Some(1), 2, "bob", "basic"));
-    w.ok(delete_user(&w, "bob"));
-    let files = repository(json!({"users": {"ann": {}}, "policy": {}}));
-    let set = w.plan(tenant(1), &files, true).unwrap().to_set();
-    let deletion = delete_user(&w, "ann");
-    let event = by_hand(&mut w, deletion);
-    w.ok(Command::Change(ChangeCommand::Apply { tenant: tenant(1), origin: Origin::Apply, set }));
-    assert_eq!(drift(&mut w, &files), [event]);
 }
 
 #[test]
@@ -760,9 +235,6 @@ fn the_lines_for_a_deleted_user_give_a_namesake_nothing() {
         assert_eq!(files.nodes["net/web"].owner, Some(user(1).text()));
         // The deny rule keeps a provider from creating the same user again.
         assert!(json!(files.policy).to_string().contains(&format!("user:{}", user(1))));
-        // The only user has gone from the files, and a commit may list the next one.
-        files.users.insert("ann".to_owned(), from_value(json!({"role": "member"})).unwrap());
-        assert_eq!(drift(&mut w, &checked(&files)), NONE);
     }
 }
 
@@ -773,8 +245,9 @@ fn an_export_with_a_namesake_is_no_drift() {
     w.ok(user_create(Some(1), 3, "ann", "member"));
     w.ok(update(1, json!({"owner": "ann"})));
     set_rule(&mut w, "r allow tcp/22 from user:ann to node:web");
-    let files = checked(&w.exported());
-    assert_eq!(drift(&mut w, &files), NONE);
+    let mut files = w.exported();
+    files.users.get_mut("ann").unwrap().role = Some("tenantadmin".to_owned());
+    assert_eq!(drift(&mut w, &checked(&files)), NONE);
 }
 
 #[test]

@@ -2,13 +2,15 @@
 
 use crate::document::entries::{document_of, entries_of};
 use crate::document::tests::{Documents as _, add_office, key, office, request};
-use crate::document::{PlanError, plan};
+use crate::document::{Author, PlanError, check_revert, plan};
 use cvlan_core::change::{ChangeCommand, Origin};
 use cvlan_core::group::GroupCommand;
+use cvlan_core::id::Seq;
 use cvlan_core::machine::{Context, StateMachine as _};
 use cvlan_core::policy::PolicyCommand;
 use cvlan_core::rng::Rng;
-use cvlan_core::rules::{LEVEL_9, LEVEL_11, timestamp};
+use cvlan_core::rules::{LEVEL_9, LEVEL_11, LEVEL_13, timestamp};
+use cvlan_core::settings::{Lookup, diff};
 use cvlan_core::testing::dns::rename_cvlan;
 use cvlan_core::testing::fleet::{GROUP, delete, group_of, route_via, update};
 use cvlan_core::testing::policy::{rule, set_disabled, update_command};
@@ -20,7 +22,7 @@ use serde_json::{Value, from_value, json};
 pub(super) const SECTIONS: [&str; 5] = ["cvlans", "nodes", "groups", "routes", "names"];
 
 pub(super) trait Pipeline {
-    /// Plans and applies. Returns the codes of the notes.
+    /// Plans and applies, with an API key if the request has `failOnDrift`. Returns the codes of the notes.
     fn run(&mut self, request: &v1::ApplyRequest) -> Result<Vec<String>, PlanError>;
 }
 
@@ -28,7 +30,8 @@ impl Pipeline for World {
     fn run(&mut self, request: &v1::ApplyRequest) -> Result<Vec<String>, PlanError> {
         let state = self.planning_state(tenant(1));
         let context = Context { level: Rules::LEVEL, ..self.context() };
-        let plan = plan(&state, &context, tenant(1), request, true, Rng(self.seq).uuid())?;
+        let author = Author { shows_users: true, is_api_key: request.fail_on_drift() };
+        let plan = plan(&state, &context, tenant(1), request, author, Rng(self.seq).uuid())?;
         let apply =
             ChangeCommand::Apply { tenant: tenant(1), origin: Origin::Apply, set: plan.to_set() };
         self.ok(Command::Change(apply));
@@ -201,16 +204,16 @@ fn a_deletion_undoes_neither_a_cleared_field_nor_a_new_range() {
 
 #[test]
 fn a_users_machine_is_taken_for_a_skipped_one_only_after_its_rename() {
-    for level in [LEVEL_11, Rules::LEVEL] {
+    for (level, refusal) in [(LEVEL_11, "change_conflict"), (Rules::LEVEL, "drift")] {
         let (mut w, _) = routed(add_office(given_at(level)));
         w.ok(update(1, json!({"owner": "ann"})));
         w.ok(update(1, json!({"name": "laptop"})));
         let code = |name: &str| {
             let settings =
                 json!({"nodes": {name: {"owner": "ann"}}, "groups": {"ops": {"nodes": [name]}}});
-            w.plan(tenant(1), &request(settings, &[]), true).err().map(|it| it.code)
+            w.try_plan(tenant(1), &request(settings, &[]), true).err().map(|it| it.rejection.code)
         };
-        assert_eq!([code("net/web"), code("net/new")], [Some("change_conflict"), None], "{level}");
+        assert_eq!([code("net/web"), code("net/new")], [Some(refusal), None], "{level}");
     }
 }
 
@@ -253,7 +256,7 @@ fn a_repository_neither_sees_nor_ends_the_drift_of_another() {
 }
 
 #[test]
-fn an_apply_without_the_check_is_an_edit_only_beside_a_pipeline() {
+fn a_users_apply_is_an_edit_only_beside_a_pipeline() {
     let mut w = office();
     let plain = |texts| v1::ApplyRequest { fail_on_drift: None, ..rules(texts) };
     set_rule(&mut w, CLOSED);
@@ -354,25 +357,16 @@ fn overwriting_a_rename_gives_the_name_back() {
 }
 
 #[test]
-fn a_renamed_machine_loses_nothing_in_any_mode() {
+fn a_renamed_machine_loses_nothing() {
     for level in [LEVEL_9, LEVEL_11, Rules::LEVEL] {
         let (mut w, files) = routed(add_office(given_at(level)));
-        w.ok(update(1, json!({"name": "storage"})));
+        let event = by_hand(&mut w, update(1, json!({"name": "storage"})));
         let files = json!(files);
         for section in ["routes", "groups", "names", "policy"] {
             let settings = json!({"nodes": files["nodes"], section: files[section]});
             let pruned = if section == "routes" { &["routes"][..] } else { &[] };
-            for keeps in [false, true] {
-                let request = v1::ApplyRequest {
-                    keep_restrictions: Some(keeps),
-                    ..request(settings.clone(), pruned)
-                };
-                let rejection = w.run(&request).unwrap_err().rejection;
-                assert!(
-                    rejection.detail.contains("renamed to net/storage (event"),
-                    "{rejection:?}"
-                );
-            }
+            let rejection = w.run(&request(settings, pruned)).unwrap_err().rejection;
+            assert!(rejection.detail.contains(&format!("(event {event}")), "{rejection:?}");
         }
     }
 }
@@ -414,26 +408,116 @@ fn edits_from_before_the_upgrade_are_drift() {
     }
 }
 
+/// An administrator's edit of an export, which deletes all rules.
+fn without_rules(export: &v1::Settings) -> v1::ApplyRequest {
+    let mut files = export.clone();
+    files.policy.as_mut().unwrap().rules.clear();
+    request(json!(files), &SECTIONS)
+}
+
+#[test]
+fn an_export_may_overwrite_only_the_edits_that_it_has_seen() {
+    let mut w = office();
+    let seen = set_rule(&mut w, SSH);
+    let export = w.exported_with_seen();
+    assert_eq!(w.drift(&without_rules(&export)), NONE);
+    assert_eq!(w.drift(&without_rules(&w.exported())), [seen]);
+    let mut without_devices = export.clone();
+    without_devices.nodes.retain(|name, _| name == "net/web");
+    assert_eq!(w.drift(&request(json!(without_devices), &SECTIONS)), NONE);
+
+    let later = set_rule(&mut w, CLOSED);
+    w.restart();
+    assert_eq!(w.drift(&without_rules(&export)), [later]);
+    let copy = json!(export).to_string().replace(&tenant(1).text(), &tenant(2).text());
+    assert_eq!(w.drift(&without_rules(&serde_json::from_str(&copy).unwrap())), [seen, later]);
+}
+
+#[test]
+fn an_export_has_not_seen_another_edit_with_the_same_number_after_a_restore() {
+    let mut w = office();
+    let mut restored = w.clone();
+    set_rule(&mut w, SSH);
+    restored.now_ms += 1_000;
+    let event = set_rule(&mut restored, CLOSED);
+    assert_eq!(restored.drift(&without_rules(&w.exported_with_seen())), [event]);
+}
+
+#[test]
+fn an_export_does_not_bring_back_an_edit_that_was_cancelled_since() {
+    let mut w = with_rules();
+    set_rule(&mut w, "visit allow all from any to any");
+    let export = request(json!(w.exported_with_seen()), &[]);
+    let event = edit_rules(&mut w, json!({"removeRules": ["visit"]}));
+    assert_eq!(w.drift(&export), [event]);
+    assert_eq!(w.drift(&overwriting(&[event], &export)), NONE);
+}
+
+#[test]
+fn a_user_whose_applies_had_the_option_at_level_13_may_drop_it() {
+    let mut w = add_office(given_at(LEVEL_13));
+    let apply = |w: &mut World, texts, has_option: bool| {
+        let files = v1::ApplyRequest { fail_on_drift: has_option.then_some(true), ..rules(texts) };
+        let set = w.try_plan(tenant(1), &files, true).unwrap().to_set();
+        w.ok(Command::Change(ChangeCommand::Apply {
+            tenant: tenant(1),
+            origin: Origin::Apply,
+            set,
+        }));
+    };
+    apply(&mut w, &[SSH], true);
+    w.raise_level();
+    let mut emergency = w.clone();
+    apply(&mut emergency, &[SSH, CLOSED], false);
+    assert_eq!(emergency.drift(&rules(&[SSH])), [w.seq + 1]);
+
+    apply(&mut w, &[SSH], true);
+    w.restart();
+    apply(&mut w, &[SSH, CLOSED], false);
+    assert_eq!(w.drift(&rules(&[SSH])), NONE);
+}
+
+#[test]
+fn a_revert_to_a_moment_gives_back_access_only_for_the_named_changes() {
+    let mut w = office();
+    w.run(&rules(&[SSH])).unwrap();
+    let (then, moment) = (w.state.clone(), Seq(w.seq));
+    let stopping = |w: &World, named: &[u64]| {
+        let named = Some(Vec::from_iter(named.iter().map(u64::to_string)).into());
+        let items = diff(&w.state, &then, tenant(1));
+        let lookup = Lookup::new(&w.state, tenant(1)).unwrap();
+        let drift =
+            check_revert(lookup, &items, moment, &named, true).err().and_then(|it| it.drift);
+        Vec::from_iter(drift.iter().flat_map(|it| &it.edits).map(|it| it.event))
+    };
+    set_rule(&mut w, "visit allow all from any to any");
+    assert_eq!(stopping(&w, &[]), NONE);
+    let events = [by_hand(&mut w, delete(3)), set_rule(&mut w, CLOSED)];
+    assert_eq!(stopping(&w, &[]), events);
+    assert_eq!(stopping(&w, &events), NONE);
+
+    w.run(&checked(&w.exported())).unwrap();
+    assert_eq!(stopping(&w, &[]), events, "also once the files have the deny rule");
+}
+
 #[test]
 fn only_a_caller_who_may_list_users_sees_authors() {
     let mut w = with_rules();
     set_rule(&mut w, "ssh allow tcp/23 from any to tag:web");
     for (shows_users, expected) in [(true, ("system", "incident")), (false, ("", ""))] {
         let request = rules(&[SSH, CLOSED]);
-        let error = plan(&w.state, &w.context(), tenant(1), &request, shows_users, Rng(1).uuid());
+        let error = w.try_plan(tenant(1), &request, shows_users);
         let edit = &error.unwrap_err().drift.unwrap().edits[0];
         assert_eq!((&*edit.author, &*edit.reason), expected);
     }
 }
 
 #[test]
-fn contradicting_options_are_refused() {
+fn no_option_turns_the_check_off() {
     for options in [
-        json!({"overwrite": ["1"]}),
-        json!({"strictNames": true}),
-        json!({"failOnDrift": true, "overwrite": ["all"]}),
-        json!({"failOnDrift": true, "keepRestrictions": true}),
-        json!({"failOnDrift": true, "inputLabel": "a/b"}),
+        json!({"failOnDrift": false}),
+        json!({"strictNames": false}),
+        json!({"overwrite": ["all"]}),
     ] {
         let request =
             v1::ApplyRequest { settings: Some(Default::default()), ..from_value(options).unwrap() };

@@ -9,6 +9,7 @@ pub mod history;
 pub mod jobs;
 pub mod maintenance;
 pub mod observations;
+mod planning;
 pub mod policy;
 pub mod remedy;
 pub mod replay;

@@ -74,10 +74,10 @@ export interface ChangeNote {
   /** Empty if the note is about the whole resource. */
   field: string;
   /**
-   * Left out: changed_since, not_restorable, kept (a newer resource), revocation_kept, restriction_kept, rule_disabled,
+   * Left out: changed_since, not_restorable, kept (a newer resource), revocation_kept, rule_disabled,
    * author_deleted, or the error code of the noun that refused.
-   * Applied: address_changed, restart_agent, certificate_expired, revocation_undone, restriction_undone, grants_certificates,
-   * certificate_warning, restriction_unchecked.
+   * Applied: address_changed, restart_agent, certificate_expired, revocation_undone, grants_certificates,
+   * certificate_warning.
    */
   code: string;
   /** One sentence. */
@@ -147,8 +147,12 @@ export interface LedgerReferences {
   items: LedgerReference[];
   /** Identifies the document by the CVLANs, nodes and users that it lists. */
   outline: string;
-  /** True if the document was applied with fail_on_drift. Added in feature level 12. */
-  checkedDrift?: boolean | undefined;
+  /** True if the document stands for the tenant's files, so its changes are no edits. Added in feature level 12. */
+  checkedDrift?:
+    | boolean
+    | undefined;
+  /** With checked_drift: an API key or a trust has applied the document. Added in feature level 14. */
+  byApiKey?: boolean | undefined;
 }
 
 /** LedgerReference identifies an entry of a tenant's ledger (core/src/state/ledger.rs). */

@@ -9,7 +9,7 @@ export const protobufPackage = "cvlan.v1";
 
 export const protobufFileName = "cvlan/v1/drift.proto";
 
-/** Why a plan with fail_on_drift has failed. */
+/** The edits that have stopped a plan. */
 
 /** Drift lists the edits that a document would overwrite, and how to change the document so that it keeps them. */
 export interface Drift {

@@ -117,19 +117,15 @@ export interface RevertRequest {
   undoRevocations?:
     | Array<any>
     | undefined;
-  /**
-   * Also keeps plain deletions, added denies and removed group members. Otherwise they are undone, each with the note
-   * restriction_undone.
-   */
-  keepRestrictions?:
-    | boolean
-    | undefined;
   /** Rejects the change if more pairs of machines gain access. */
   maxGained?:
     | string
     | undefined;
-  /** With keep_restrictions: fails with change_conflict in place of the note restriction_unchecked. */
-  refuseUnchecked?: boolean | undefined;
+  /**
+   * A revert of the tenant or the policy to a moment fails with the code drift if it would give back access that a later
+   * change took away. These strings are the events of the changes that it may undo, as in DriftEdit.
+   */
+  overwrite?: Array<any> | undefined;
 }
 
 /** ChangePlan is the response to POST tenants/{t}/plan, apply and revert. */

@@ -2,6 +2,7 @@
 // source: cvlan/v1/policy.proto
 
 /* eslint-disable */
+import type { LedgerReferences } from "./change";
 import type { FlowCoverage, FlowReplay, RuleUsage } from "./flow";
 import type { SshState } from "./sync";
 
@@ -137,12 +138,34 @@ export interface PolicySshRule {
   disabled?: boolean | undefined;
 }
 
-/** PolicyRuleEdit describes, disables or enables an existing rule. Absent fields are unchanged. */
+/** PolicyRuleEdit changes fields of an existing rule. Absent fields are unchanged. */
 export interface PolicyRuleEdit {
   name: string;
   /** Empty removes the description. */
   description?: string | undefined;
-  disabled?: boolean | undefined;
+  disabled?:
+    | boolean
+    | undefined;
+  /** Strings, as in PolicyRule. Each list replaces the rule's. */
+  from?: Array<any> | undefined;
+  except?: Array<any> | undefined;
+  to?: Array<any> | undefined;
+  toExcept?:
+    | Array<any>
+    | undefined;
+  /** Only for an access rule: its services and ports as strings, and allow or deny. */
+  ports?: Array<any> | undefined;
+  effect?:
+    | string
+    | undefined;
+  /** Only for an SSH rule, as in PolicySshRule. An empty `check` ends the check mode. */
+  as?: Array<any> | undefined;
+  check?:
+    | string
+    | undefined;
+  /** The rule expires after this many seconds. 0 makes it permanent. */
+  expiresInSeconds?: string | undefined;
+  newName?: string | undefined;
 }
 
 /** PolicyService is a named set of ports. */
@@ -203,7 +226,7 @@ export interface PolicySetRequest {
   tests: PolicyTest[];
   /**
    * The change is rolled back after this many seconds (at most a day) unless confirmed. 0 makes it
-   * permanent, along with changes that are awaiting confirmation.
+   * permanent, unless it depends on a change that is awaiting confirmation: then it is rejected with policy_on_trial.
    */
   confirmWithinSeconds: string;
   /** If absent, the subnets are unchanged. */
@@ -220,7 +243,8 @@ export interface PolicySetRequest {
     | undefined;
   /**
    * The policy that this request is an edit of. If the policy has changed since, a request that
-   * differs from it is rejected with policy_stale. Absent: the request replaces any revision.
+   * differs from it is rejected with policy_stale. Without this field and If-Match, the request is checked like a settings
+   * file: it is rejected with drift if it would overwrite an edit.
    */
   base?:
     | PolicyBase
@@ -234,7 +258,12 @@ export interface PolicySetRequest {
     | PolicyAutoApprovers
     | undefined;
   /** If absent, the SSH rules are unchanged. So are the SSH tests, unless `tests` has one. */
-  ssh?: PolicySshRules | undefined;
+  ssh?:
+    | PolicySshRules
+    | undefined;
+  /** As in Settings and ApplyRequest. The policy in a Settings has neither. */
+  seen?: Array<any> | undefined;
+  overwrite?: Array<any> | undefined;
 }
 
 /** PolicyBase identifies one revision of a tenant's policy. */
@@ -281,6 +310,8 @@ export interface PolicyUpdateRequest {
   /** Edits of access rules and of SSH rules. They are applied last. */
   editRules: PolicyRuleEdit[];
   editSsh: PolicyRuleEdit[];
+  /** If false, `set_rules` and `set_ssh` replace no rule: a name that a different rule has is rejected with rule_exists. */
+  replace?: boolean | undefined;
 }
 
 /** PolicySeparateRoutersRequest is the body of POST tenants/{t}/policy/separate-routers. */
@@ -689,7 +720,15 @@ export interface PolicyChanged {
     | PolicySshRules
     | undefined;
   /** How `ssh` differs from the previous rules, for readers of the log. */
-  sshEdits?: PolicySshEdits | undefined;
+  sshEdits?:
+    | PolicySshEdits
+    | undefined;
+  /** Present if a policy file made the change: the edits that the file agrees with. Added in feature level 14. */
+  acknowledged?:
+    | LedgerReferences
+    | undefined;
+  /** True if another change is awaiting confirmation, and its rollback keeps this one. Added in feature level 14. */
+  outlastsRollback?: boolean | undefined;
 }
 
 /** PolicySshEdits lists an edited rule as both added and ended. */

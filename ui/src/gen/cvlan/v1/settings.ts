@@ -38,7 +38,14 @@ export interface Settings {
   /** Split DNS domains, by CVLAN/NAME. */
   domains: { [key: string]: DomainSettings };
   /** An export omits it if the tenant has no decisions. */
-  servers?: ServerSettings | undefined;
+  servers?:
+    | ServerSettings
+    | undefined;
+  /**
+   * Strings that an export writes, one for each section that has edits. A plan may overwrite the edits that they cover, so
+   * keep a string only together with its section.
+   */
+  seen?: Array<any> | undefined;
 }
 
 export interface Settings_CvlansEntry {
@@ -229,7 +236,7 @@ export interface UserSettings {
   subject?:
     | string
     | undefined;
-  /** As in NodeSettings. */
+  /** As in NodeSettings. If a deleted user had this name, the document may use the name only with that event or a later one. */
   seen?: string | undefined;
   alsoSeen?: Array<any> | undefined;
 }
@@ -250,9 +257,8 @@ export interface ApplyRequest {
   maxLost?:
     | string
     | undefined;
-  /** These three fields are as in RevertRequest. */
+  /** These two fields are as in RevertRequest. */
   undoRevocations?: Array<any> | undefined;
-  keepRestrictions?: boolean | undefined;
   maxGained?:
     | string
     | undefined;
@@ -264,28 +270,14 @@ export interface ApplyRequest {
   renumber?:
     | boolean
     | undefined;
-  /** As in RevertRequest. */
-  refuseUnchecked?:
-    | boolean
-    | undefined;
   /**
-   * Fails with the code drift if the plan would overwrite a setting that was changed outside the files since they last
-   * agreed with the tenant. It needs feature level 12, and excludes keep_restrictions.
+   * A plan fails with the code drift if it would overwrite a setting that was changed outside the files since they last
+   * agreed with the tenant. These strings are the events of the edits that it may overwrite, as in DriftEdit.
    */
-  failOnDrift?:
-    | boolean
-    | undefined;
-  /** With fail_on_drift. Strings: the events of the edits that the plan may overwrite, as in DriftEdit. */
   overwrite?:
     | Array<any>
     | undefined;
-  /**
-   * Names the document's files, in at most 63 letters, digits and hyphens. A document that drops a deleted user's name
-   * frees it for the same label, and never for a label that differs before its first hyphen.
-   */
-  inputLabel?:
-    | string
-    | undefined;
-  /** With fail_on_drift. Only `overwrite` frees a deleted user's name. It needs feature level 13. */
+  /** These two fields state the default, and cannot be false. */
+  failOnDrift?: boolean | undefined;
   strictNames?: boolean | undefined;
 }

@@ -640,7 +640,7 @@ export interface SavedLedger {
 export interface SavedDriftRecord {
   /** The edits from before feature level 12 have their entries. */
   hasOlderEdits: boolean;
-  /** A document was applied with fail_on_drift. */
+  /** A document was applied with checked_drift. */
   hasPipeline: boolean;
   /** The last command that wrote a setting, and its first event. */
   command: Uint8Array;
@@ -649,6 +649,11 @@ export interface SavedDriftRecord {
   isFiles: boolean;
   /** The highest number of a rule from before feature level 12. */
   lastOlderRule: number;
+  /**
+   * True if an API key or a trust has applied the files, and false if only users have. Absent before the first apply at feature
+   * level 14.
+   */
+  isAppliedByApiKey?: boolean | undefined;
 }
 
 export interface SavedLedgerEntry {

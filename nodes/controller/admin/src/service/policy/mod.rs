@@ -15,8 +15,9 @@ pub mod traffic;
 
 use crate::service::call::{Call, CallContext, Reply};
 use crate::service::history::change::pending::NOT_CONFIRMED;
+use crate::service::planning::{author, plan_problem, planning_context};
 use cvlan_core::auth::access::{Permission, permit, tenant_unknown};
-use cvlan_core::change::CONFIRM_WITHIN_MAX_S;
+use cvlan_core::change::{CONFIRM_WITHIN_MAX_S, ChangeCommand, Origin};
 use cvlan_core::id::TenantId;
 use cvlan_core::machine::present_ms;
 use cvlan_core::policy::analysis::app_limits::{closing_rules, unreached_warning};
@@ -25,11 +26,13 @@ use cvlan_core::policy::analysis::check::{PolicySnapshot, check_change};
 use cvlan_core::policy::draft::Draft;
 use cvlan_core::policy::names::Names;
 use cvlan_core::policy::replace::{Replacement, check_later_denies};
+use cvlan_core::policy::rollback::depends_on_pending;
 use cvlan_core::policy::rule::needs_level_11;
 use cvlan_core::policy::{EDITED, Policy, PolicyCommand};
-use cvlan_core::rules::{LEVEL_7, LEVEL_11, timestamp};
+use cvlan_core::rules::{LEVEL_7, LEVEL_11, LEVEL_14, timestamp};
 use cvlan_core::state::TenantState;
 use cvlan_core::{Actor, Command, Meta, Rejection, State};
+use cvlan_describe::document::check_policy;
 use cvlan_operations as op;
 use cvlan_operations::Routed;
 use cvlan_proto::v1;
@@ -194,7 +197,9 @@ impl PolicyRequest {
             }
             Self::Part(request) => {
                 let rules = [&request.set_rules[..], &request.add_rules];
-                (Draft::updated(&names, request, view.now_ms)?, rules)
+                let draft = Draft::updated(&names, request, view.now_ms)?;
+                names.check_owned_edits(request)?;
+                (draft, rules)
             }
         };
         names.check_owned_names(rules.into_iter().flatten())?;
@@ -202,6 +207,20 @@ impl PolicyRequest {
         | Self::Part(v1::PolicyUpdateRequest { set_ssh: ssh, .. })) = self;
         ssh.iter().try_for_each(|section| names.check_owned_ssh_names(section))?;
         Ok(draft)
+    }
+
+    /// Rejects an edit that changes nothing only because the pending change has made it already. The timer would undo it.
+    fn check_outlasts_rollback(&self, view: &View) -> Result<(), Rejection> {
+        let (Self::Part(request), Some(pending)) = (self, &view.policy.pending) else {
+            return Ok(());
+        };
+        let names = Names { policy: &pending.before, ..view.names() };
+        let draft = Draft::updated(&names, request, view.now_ms);
+        let is_confirmed = draft.is_ok_and(|it| it.change(&pending.before).is_none());
+        match is_confirmed || request.confirm_within_seconds > 0 {
+            true => Ok(()),
+            false => Err(depends_on_pending("an equal edit")),
+        }
     }
 
     /// The rollback deadline, milliseconds since 1970; `None` if the change needs no confirmation.
@@ -243,16 +262,25 @@ pub async fn update(Call { cx, body, .. }: Call<op::PolicyUpdate>) -> Reply<v1::
 async fn change(cx: &CallContext, request: PolicyRequest) -> Reply<v1::Policy> {
     cx.app.require_level(LEVEL_7)?;
     let (request, mut runs) = (Arc::new(request), 1);
-    loop {
+    let (output, agreement) = loop {
         let _turn = begin_edit(&cx.app, cx.tenant_id(), request.edit(), runs - 1).await?;
         match try_change(cx, request.clone()).await {
             Err(problem) if problem.code == EDITED && runs < RUNS_MAX => runs += 1,
-            done => return done,
+            done => break done?,
         }
+    };
+    // This write waits for a turn of its own.
+    if agreement.is_some() {
+        record_agreement(&cx.app, cx.caller()?, cx.tenant_id(), agreement).await?;
     }
+    Ok(output)
 }
 
-async fn try_change(cx: &CallContext, request: Arc<PolicyRequest>) -> Reply<v1::Policy> {
+/// Also returns the agreement that remains to be recorded, if a policy file has changed nothing.
+async fn try_change(
+    cx: &CallContext,
+    request: Arc<PolicyRequest>,
+) -> Result<(Output<v1::Policy>, Option<v1::LedgerReferences>), Problem> {
     let (app, caller, tenant) = (&cx.app, cx.caller()?, cx.tenant_id());
     // The log refuses an overtaken request that names a revision.
     let can_undo_deny = request.edit() != Edit::Deny && caller.if_revision.is_none();
@@ -260,7 +288,12 @@ async fn try_change(cx: &CallContext, request: Arc<PolicyRequest>) -> Reply<v1::
     let view = View::new(caller, app.newest_head().await?, tenant)?;
     let head = view.head.clone();
     let lane = request.edit().lane();
-    let drafted = view.compute(app, lane, move |view| {
+    // A request with a revision has seen every edit, and is one itself. Only level 14 can record what a file has changed.
+    let may_be_file = caller.if_revision.is_none() && head.state.system.feature_level >= LEVEL_14;
+    let (context, author) = (planning_context(app, &head), author(app, caller, tenant));
+    let drafted = app.analyses.run(tenant, lane, move || {
+        let view = &view;
+        let mut acknowledged = None;
         let draft = request.draft(view)?;
         let mut change = draft.change(&view.policy);
         let mut warnings = draft.warnings();
@@ -269,6 +302,14 @@ async fn try_change(cx: &CallContext, request: Arc<PolicyRequest>) -> Reply<v1::
             let replacement = view.replacement(request, after.as_ref().unwrap_or(&view.policy));
             replacement.check_base()?;
             warnings.extend(replacement.warnings());
+            if may_be_file && replacement.base().is_none() {
+                let (state, file) = (&view.head.state, (request, &draft));
+                acknowledged =
+                    check_policy(state, &context, tenant, file, author).map_err(plan_problem)?;
+            }
+        }
+        if change.is_none() {
+            request.check_outlasts_rollback(view)?;
         }
         if let Some(change) = &mut change {
             change.confirm_by = request.confirm_by_ms(view.now_ms)?.map(timestamp);
@@ -279,11 +320,12 @@ async fn try_change(cx: &CallContext, request: Arc<PolicyRequest>) -> Reply<v1::
             }
             check_budget(before, after, view.now_ms)?;
             check_change(before, after, view.now_ms)?;
+            change.acknowledged = acknowledged.take().map(Box::new);
         }
-        Ok((change.unwrap_or_default(), warnings))
+        Ok::<_, Problem>((change.unwrap_or_default(), acknowledged, warnings))
     });
-    // A no-op gets the same response as any other change, but writes no event.
-    let (change, warnings) = drafted.await?.body;
+    // A no-op gets the same response as any other change, but leaves the policy's revision as it is.
+    let (change, acknowledged, warnings) = drafted.await??;
     // An older leader would drop `disabled` from the forwarded command, and store an enabled rule.
     if needs_level_11(&change) {
         app.require_level(LEVEL_11)?;
@@ -292,7 +334,22 @@ async fn try_change(cx: &CallContext, request: Arc<PolicyRequest>) -> Reply<v1::
     check_against_rollbacks(app, head, caller, (tenant, lane), &command).await?;
     let mut output = write_command(app, caller, (tenant, lane), command).await?;
     output.body.warnings.extend(warnings);
-    Ok(output)
+    Ok((output, acknowledged))
+}
+
+/// Records the edits that an unchanged policy file agrees with.
+async fn record_agreement(
+    app: &App,
+    caller: &Caller,
+    tenant: TenantId,
+    acknowledged: Option<v1::LedgerReferences>,
+) -> Result<(), Problem> {
+    let basis = Some(v1::ChangeBasis { acknowledged, ..Default::default() });
+    let set = v1::ChangeSet { items: Vec::new(), basis };
+    let command = Command::Change(ChangeCommand::Apply { tenant, origin: Origin::Apply, set });
+    // A retry must get the policy as its response, and an agreement has nothing to roll back.
+    let caller = Caller { idempotency: None, timer: Default::default(), ..caller.clone() };
+    app.write(&caller, command).await.map(drop)
 }
 
 /// Writes a command and responds with the resulting policy.

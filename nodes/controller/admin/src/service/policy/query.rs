@@ -29,6 +29,7 @@ use cvlan_core::policy::analysis::warnings::{
 use cvlan_core::policy::draft::Draft;
 use cvlan_core::policy::names::Names;
 use cvlan_core::policy::port::Ports;
+use cvlan_core::policy::rollback::dependency_on_pending;
 use cvlan_core::policy::rule::{needs_level_8, needs_level_10, needs_level_11};
 use cvlan_core::policy::selector::{End, Selector, Term};
 use cvlan_core::policy::subject::Subject;
@@ -751,6 +752,9 @@ pub async fn preview(
         let (after, mut warnings) = drafted_policy(view, &request)?;
         let found = compare(&view.tenant, &view.policy, &after, view.now_ms);
         warnings.extend(view.replacement(&request, &after).preview_warnings());
+        if request.confirm_within_seconds == 0 {
+            warnings.extend(dependency_on_pending(&view.policy, &after).map(|it| it.detail));
+        }
         let mut preview = preview_proto(view, &after, &found, warnings);
 
         let before = view.tenant.clone();

@@ -33,7 +33,7 @@ pub async fn check_dry_run(
     Ok(app.analyses.run(tenant, Lane::DryRun, move || check(&before, &after, tenant)).await??)
 }
 
-/// Rejects an edit of the rules that would fail a test after the rollback of another resource.
+/// Rejects an edit of the rules that would fail a test after the rollback of another change.
 pub async fn check_against_rollbacks(
     app: &App,
     head: Arc<Head<State>>,
@@ -41,8 +41,7 @@ pub async fn check_against_rollbacks(
     (tenant, lane): (TenantId, Lane),
     command: &PolicyCommand,
 ) -> Result<(), Problem> {
-    let mut changes = head.state.tenants.get(&tenant).into_iter().flat_map(|t| &t.pending_changes);
-    if changes.all(|change| change.items().is_empty()) {
+    if head.state.tenants.get(&tenant).is_none_or(|it| it.pending_changes.is_empty()) {
         return Ok(());
     }
     check_command(

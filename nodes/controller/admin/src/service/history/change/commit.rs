@@ -1,18 +1,16 @@
 //! Checks a change set against the policy, reports its effect on access, and writes it.
 
 use crate::service::history::change::access::{AccessLimits, compare};
-use crate::service::history::change::surplus::{
-    check_merged_access, check_surpluses, later_edits_guard,
-};
 use crate::service::history::past::head_at;
+use crate::service::planning::planning_context;
 use crate::service::policy::traffic::{ReplayRequest, ReplayedChange};
 use crate::service::policy::unreached_by_change;
 use cvlan_core::auth::access::{Permission, permit};
 use cvlan_core::change::{ChangeCommand, Origin};
-use cvlan_core::id::{Checkpoint, Seq, TenantId};
+use cvlan_core::id::{Checkpoint, TenantId};
 use cvlan_core::machine::{Context, StateMachine, present_ms};
 use cvlan_core::rules::LEVEL_8;
-use cvlan_core::settings::{Action, Doubt, Plan, ResourceKind, SettingNames, diff};
+use cvlan_core::settings::{Action, Plan, ResourceKind, SettingNames, diff};
 use cvlan_core::state::ledger::EntryKind;
 use cvlan_core::{Actor, Command, CommandEnvelope, Meta, Rejection, Rules, State};
 use cvlan_describe::certificate_notes::certificate_notes;
@@ -43,7 +41,6 @@ pub struct Proposal {
     pub dry_run: bool,
     pub max_lost: Option<u64>,
     pub max_gained: Option<u64>,
-    pub refuses_unchecked: bool,
     /// Applies only to a dry run.
     pub replay: Option<ReplayRequest>,
 }
@@ -98,19 +95,6 @@ fn has_same_settings(past: &State, now: &State, tenant: TenantId) -> bool {
     past.tenants.contains_key(&tenant) && diff(past, now, tenant).iter().all(is_irrelevant)
 }
 
-/// The context of a command that follows `head`. It has the feature level that a write would raise the log to.
-pub fn planning_context(app: &App, head: &Head<State>) -> Context {
-    let level = app.log.head().feature_level;
-    Context {
-        epoch: head.epoch,
-        next_seq: Seq(head.seq.0 + 1),
-        time_ms: now_ms().max(head.time_ms),
-        clock_ms: now_ms(),
-        level: if app.log.level_is_held() { Rules::LEVEL } else { level },
-        supported_level: Rules::LEVEL,
-    }
-}
-
 /// Applies the proposal to the newest state.
 pub async fn commit(
     app: &App,
@@ -120,21 +104,13 @@ pub async fn commit(
     let Proposal {
         tenant,
         base,
-        plan: Plan { items, mut notes, mut basis, surpluses, merge, keeps_restrictions },
+        plan: Plan { items, notes, mut basis },
         origin,
         dry_run,
         max_lost,
         max_gained,
-        refuses_unchecked,
         replay,
     } = proposal;
-    let mut doubts = check_surpluses(app, caller, tenant, surpluses).await?;
-    if let Some(merge) = merge {
-        doubts.extend(
-            check_merged_access(app, caller, tenant, Lane::of_change(dry_run), merge).await?,
-        );
-    }
-    notes.extend(Doubt::into_notes(doubts, refuses_unchecked)?);
     // A timer needs something to roll back: a change, or a file's repetition of a revocation.
     let revocations = [EntryKind::Disabled, EntryKind::Demoted].map(EntryKind::as_str);
     let revokes = |it: &v1::LedgerReference| revocations.contains(&&*it.kind) && it.seq == 0;
@@ -150,7 +126,6 @@ pub async fn commit(
     if items.iter().any(edits_group_users) {
         permit(&head.state, &caller.actor(), Permission::UsersRead, tenant)?;
     }
-    let merge_guard = keeps_restrictions.then(|| later_edits_guard(base.clone(), tenant));
     let rehearsal = Rehearsal {
         context: planning_context(app, &head),
         meta: App::meta(caller)?,
@@ -182,7 +157,7 @@ pub async fn commit(
         return Ok(Output::read(&head, body));
     }
     app.require_level(LEVEL_8)?;
-    let guards = Vec::from_iter(limits.guard(tenant, &head.state).into_iter().chain(merge_guard));
+    let guards = Vec::from_iter(limits.guard(tenant, &head.state));
     let response = Box::pin(guarded_write(app, caller, command, guards)).await?;
     body.first_seq = response.events.first().map_or(0, |event| event.seq);
     body.last_seq = response.events.last().map_or(0, |event| event.seq);

@@ -1,7 +1,8 @@
 //! Plans the update of a CVLAN as a change set, so that a new range can be reviewed first.
 
 use crate::service::call::{Call, Reply};
-use crate::service::history::change::commit::{Proposal, commit, planning_context};
+use crate::service::history::change::commit::{Proposal, commit};
+use crate::service::planning::planning_context;
 use cvlan_core::change::Origin;
 use cvlan_core::cvlan::{CvlanCommand, cvlan_unknown};
 use cvlan_core::settings::{Plan, Scratch, diff};
@@ -33,7 +34,6 @@ pub async fn plan(Call { cx, path, body }: Call<op::CvlanPlan>) -> Reply<v1::Cha
         replay: None,
         max_lost: None,
         max_gained: None,
-        refuses_unchecked: false,
     };
     commit(&cx.app, cx.caller()?, proposal).await
 }

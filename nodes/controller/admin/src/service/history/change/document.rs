@@ -2,10 +2,11 @@
 
 use super::ledger::with_complete_ledger;
 use crate::service::call::{Call, CallContext, Reply};
-use crate::service::history::change::commit::{Proposal, commit, planning_context, planning_head};
+use crate::service::history::change::commit::{Proposal, commit, planning_head};
+use crate::service::planning::{author, plan_problem, planning_context, shows_users};
 use crate::service::policy::traffic::ReplayRequest;
 use cvlan_core::State;
-use cvlan_core::auth::access::{Permission, permit, tenant_unknown};
+use cvlan_core::auth::access::tenant_unknown;
 use cvlan_core::change::Origin;
 use cvlan_core::change::check_outlasts_timers;
 use cvlan_core::id::Seq;
@@ -13,7 +14,7 @@ use cvlan_core::id::TenantId;
 use cvlan_core::machine::Context;
 use cvlan_core::released_text::SSH_NOT_EXPORTED;
 use cvlan_core::settings::Plan;
-use cvlan_describe::document::{self, carrier};
+use cvlan_describe::document::{self, Author, carrier};
 use cvlan_operations as op;
 use cvlan_proto::v1;
 use cvlan_raft::Head;
@@ -25,11 +26,6 @@ use cvlan_runtime::base::task::spawn_blocking;
 use cvlan_runtime::service::{App, Caller};
 use uuid::Uuid;
 
-/// Judged by the caller's current role, also for a past state.
-pub(super) fn shows_users(app: &App, caller: &Caller, tenant: TenantId) -> bool {
-    permit(&app.log.head().state, &caller.actor(), Permission::UsersRead, tenant).is_ok()
-}
-
 /// Returns the settings as JSON. A blocking thread encodes them, because they list every node.
 pub async fn export(cx: &CallContext, wants_carriers: bool, packs_rules: bool) -> Reply<Vec<u8>> {
     // cvlanctl 0.3 refuses the plain section, and scripts for 0.4 edit it. Each cluster keeps the form that its jobs read.
@@ -40,6 +36,7 @@ pub async fn export(cx: &CallContext, wants_carriers: bool, packs_rules: bool) -
     let user_agent = cx.headers.get(http::header::USER_AGENT).cloned();
     let json = spawn_blocking(move || {
         let mut settings = document::export(&state, &tenant, shows_users);
+        settings.seen = document::seen_edits(&state, tenant.record.id, shows_users);
         if let Some(user_agent) = user_agent {
             omit_later_fields(&mut settings, user_agent.as_bytes());
         }
@@ -57,7 +54,9 @@ pub async fn export(cx: &CallContext, wants_carriers: bool, packs_rules: bool) -
 /// A released cvlanctl refuses an export with a field that it does not know. `localPrefix` stays, because the route would
 /// change without it.
 fn omit_later_fields(settings: &mut v1::Settings, user_agent: &[u8]) {
-    if (2..=6).any(|minor| user_agent.starts_with(format!("cvlanctl/0.{minor}.").as_bytes())) {
+    let is_version = |minor| user_agent.starts_with(format!("cvlanctl/0.{minor}.").as_bytes());
+    settings.seen.take_if(|_| (2..=7).any(is_version));
+    if (2..=6).any(is_version) {
         settings.servers = None;
         settings.cvlans.values_mut().for_each(|cvlan| cvlan.device_ranges = None);
     }
@@ -113,14 +112,13 @@ async fn plan_and_apply(
         carrier::unpack(settings, base.state.tenants.get(&tenant).ok_or_else(tenant_unknown)?)?;
     }
     let v1::ApplyRequest { max_lost, max_gained, .. } = request;
-    let refuses_unchecked = request.refuse_unchecked();
     // The time is that of the base state, so that the end of a quarantine cannot change a planned address.
     let context = Context { time_ms: base.time_ms, ..planning_context(app, &base) };
     let job = PlanJob {
         context,
         tenant,
         request,
-        shows_users: shows_users(app, caller, tenant),
+        author: author(app, caller, tenant),
         first_id: uuid_sorted(now_ms()),
         is_permanent: !dry_run && caller.timer.within_s.is_none(),
     };
@@ -140,7 +138,6 @@ async fn plan_and_apply(
             dry_run,
             max_lost,
             max_gained,
-            refuses_unchecked,
             replay,
         },
     )
@@ -152,7 +149,7 @@ struct PlanJob {
     context: Context,
     tenant: TenantId,
     request: v1::ApplyRequest,
-    shows_users: bool,
+    author: Author,
     first_id: Uuid,
     /// The caller expects the result to stay.
     is_permanent: bool,
@@ -167,7 +164,7 @@ impl PlanJob {
         lane: Lane,
         base: &Head<State>,
     ) -> Result<(), Problem> {
-        if !self.request.fail_on_drift() {
+        if self.request.planned_at.is_empty() {
             return Ok(());
         }
         let newest = app.newest_head().await?;
@@ -204,8 +201,8 @@ impl PlanJob {
     }
 
     fn plan(&self, state: &State, context: &Context) -> Result<Plan, Problem> {
-        document::plan(state, context, self.tenant, &self.request, self.shows_users, self.first_id)
-            .map_err(|error| Problem { drift: error.drift, ..error.rejection.into() })
+        document::plan(state, context, self.tenant, &self.request, self.author, self.first_id)
+            .map_err(plan_problem)
     }
 }
 

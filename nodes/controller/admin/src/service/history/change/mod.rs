@@ -9,5 +9,4 @@ pub mod pending;
 pub mod repeat;
 pub mod revert;
 mod revert_target;
-mod surplus;
 pub mod takeover;

@@ -1,11 +1,11 @@
 //! `POST tenants/{t}/revert`: undoes a command, or restores a resource or a tenant to a moment.
 
 use crate::service::call::{Call, Reply};
-use crate::service::history::change::commit::{Proposal, commit, planning_context, planning_head};
-use crate::service::history::change::document::shows_users;
+use crate::service::history::change::commit::{Proposal, commit, planning_head};
 use crate::service::history::change::ledger::with_complete_ledger;
 use crate::service::history::change::revert_target::Target;
 use crate::service::history::past::{head_at, resolve_moment};
+use crate::service::planning::{plan_problem, planning_context, shows_users};
 use crate::service::replay;
 use cvlan_core::auth::access::{Permission, permit, tenant_unknown};
 use cvlan_core::change::Origin;
@@ -13,8 +13,11 @@ use cvlan_core::id::{Seq, TenantId, UserId};
 use cvlan_core::machine::StateMachine;
 use cvlan_core::moment::Moment;
 use cvlan_core::rules::{kind_of, tenant_of, timestamp};
-use cvlan_core::settings::{Intent, RevertScope, diff, diff_events, plan_revert};
+use cvlan_core::settings::{
+    Intent, Lookup, ResourceKind, RevertScope, diff, diff_events, plan_revert,
+};
 use cvlan_core::{Rules, State};
+use cvlan_describe::document::check_revert;
 use cvlan_operations as op;
 use cvlan_proto::v1::{self, Event, ResourceChange, event::Body, user_event};
 use cvlan_raft::Head;
@@ -57,12 +60,8 @@ pub async fn revert(
         permit(&app.log.head().state, &caller.actor(), Permission::NetworkWrite, tenant)?;
     }
     check_request(&request).map_err(|detail| Problem::invalid("revert_invalid", detail))?;
-    let intent = Intent::parse(
-        request.undo_revocations.clone(),
-        request.keep_restrictions(),
-        request.refuse_unchecked(),
-    )
-    .map_err(|detail| Problem::invalid("revert_invalid", detail))?;
+    let intent = Intent::parse(request.undo_revocations.clone())
+        .map_err(|detail| Problem::invalid("revert_invalid", detail))?;
     let Requested { base, changes, since, named, scope, origin, reverts, to, notes } =
         match request.event {
             0 => changes_to_moment(app, caller, tenant, &request).await?,
@@ -73,8 +72,17 @@ pub async fn revert(
     let intent =
         Intent { events: named, shows_authors: shows_users(app, caller, tenant), ..intent };
     let now = with_complete_ledger(app, caller.session.tenant(), &base, tenant, since).await?;
-    let planned =
-        spawn_blocking(move || plan_revert(&now, &context, tenant, changes, scope, &intent));
+    let overwrite = request.overwrite.clone();
+    let is_checked = request.event == 0 && !names_resource(&request);
+    let planned = spawn_blocking(move || {
+        let plan = plan_revert(&now, &context, tenant, changes, scope, &intent)?;
+        if is_checked {
+            let lookup = Lookup::new(&now, tenant)?;
+            check_revert(lookup, &plan.items, since, &overwrite, intent.shows_authors)
+                .map_err(plan_problem)?;
+        }
+        Ok::<_, Problem>(plan)
+    });
     let mut plan = planned.await.map_err(Problem::internal)??;
     plan.notes.extend(notes);
 
@@ -82,20 +90,15 @@ pub async fn revert(
     let output = commit(
         app,
         caller,
-        Proposal {
-            tenant,
-            base,
-            plan,
-            origin,
-            dry_run,
-            max_lost,
-            max_gained,
-            refuses_unchecked: request.refuse_unchecked(),
-            replay: None,
-        },
+        Proposal { tenant, base, plan, origin, dry_run, max_lost, max_gained, replay: None },
     )
     .await?;
     Ok(output.map(|plan| v1::ChangePlan { reverts, to, ..plan }))
+}
+
+/// The request asks for that resource's earlier settings, whichever access they give. The policy has many resources.
+fn names_resource(request: &v1::RevertRequest) -> bool {
+    !request.kind.is_empty() && request.kind != ResourceKind::Policy.as_str()
 }
 
 fn check_request(request: &v1::RevertRequest) -> Result<(), &'static str> {
@@ -107,6 +110,8 @@ fn check_request(request: &v1::RevertRequest) -> Result<(), &'static str> {
         Err("`kind`, `name` and `prune` need `to`; a command is always reverted as a whole")
     } else if *event == 0 && *force {
         Err("`force` needs `event`; a revert to a moment always overwrites later changes")
+    } else if request.overwrite.is_some() && (*event != 0 || names_resource(request)) {
+        Err("`overwrite` applies only to a revert of the tenant or the policy to a moment")
     } else if kind.is_empty() && !name.is_empty() {
         Err("`name` needs `kind`, such as node or group")
     } else if is_age && !planned_at.is_empty() {
@@ -212,7 +217,10 @@ fn check_not_pending(
     let id = StartedTimer::from_events(events).map_or(first.0, |timer| timer.change_id);
     let command = if tenant.pending_change(id).is_some() {
         format!("change rollback {id}")
-    } else if policy.pending.is_some() && events.iter().any(|it| it.seq == policy.revision.0) {
+    } else if policy.pending.is_some()
+        && tenant.pending_rules_change().is_none()
+        && events.iter().any(|it| it.seq == policy.revision.0)
+    {
         "policy rollback".to_owned()
     } else {
         return Ok(());
@@ -229,8 +237,6 @@ async fn changes_to_moment(
     request: &v1::RevertRequest,
 ) -> Result<Requested, Problem> {
     let target = Target::parse(&request.kind, &request.name)?;
-    // The revert of one resource names it.
-    let named = if target.is_some() { Intent::naming_all().events } else { 0..0 };
     let reader = caller.session.tenant();
     let seq = resolve_moment(app, reader, "to", &request.to).await?;
     let base = planning_head(app, caller, &request.planned_at).await?;
@@ -266,7 +272,7 @@ async fn changes_to_moment(
         base,
         changes,
         since: seq,
-        named,
+        named: 0..0,
         scope,
         origin: Origin::RevertTo(seq),
         reverts: None,

@@ -1,7 +1,7 @@
 //! Takes over another control server's network: first its nodes and rules, then the Noise key that lets its clients connect.
 
-use super::commit::planning_context;
 use crate::service::call::{Call, Reply};
+use crate::service::planning::planning_context;
 use cvlan_core::Command;
 use cvlan_core::change::ChangeCommand;
 use cvlan_core::change::takeover::{ADDED, KEPT, execute, report_item};

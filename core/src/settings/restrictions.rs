@@ -1,21 +1,56 @@
-//! The three-way merge of a change set with the edits that commands made since a file last stated those settings.
-//!
-//! A part of the set conflicts with an edit if it overwrites the edit, and gives access.
+//! Finds the restrictions that a change set would undo: the edits of commands that it overwrites in a way that gives access.
 
+use crate::id::Seq;
 use crate::settings::fields::{Action, ResourceKind};
 use crate::settings::grants::{Grants, Outlook, Part};
 use crate::settings::record_targets::{TARGETS, changed_name, target_edit};
-use crate::state::ledger::{Entry, Setting};
+use crate::settings::resource::Lookup;
+use crate::settings::review::{Conflict, undone_revocations};
+use crate::state::ledger::{Entry, EntryKind, Setting};
 use cvlan_proto::v1::ResourceChange;
 use std::sync::Arc;
 
-/// An entry of the ledger, and the part of a change that would undo it.
-pub(super) struct Conflict {
-    pub entry: Arc<Entry>,
-    pub part: Part,
+/// The restrictions of each item.
+pub fn undone_restrictions(lookup: Lookup<'_>, items: &[ResourceChange]) -> Vec<Vec<Arc<Entry>>> {
+    let outlook = Outlook::new(lookup, items);
+    items.iter().map(|item| restrictions_of(&outlook, item)).collect()
 }
 
-pub(super) fn conflicting_edits(outlook: &Outlook<'_>, item: &ResourceChange) -> Vec<Conflict> {
+/// For each item of a revert to `moment`, the later changes whose undoing gives access.
+///
+/// The ledger forgets an edit once the files agree with it, and never has the files' own changes. An item that gives access
+/// without an entry therefore gets one for its resource's last event, or for the first event after the moment.
+pub fn later_restrictions(
+    lookup: Lookup<'_>,
+    items: &[ResourceChange],
+    moment: Seq,
+) -> Vec<Vec<Arc<Entry>>> {
+    let outlook = Outlook::new(lookup, items);
+    let of_item = |item: &ResourceChange| {
+        let mut entries = restrictions_of(&outlook, item);
+        entries.retain(|it| it.seq > moment);
+        // The review has left only the revocations that the caller names.
+        let is_named = !undone_revocations(lookup, item).is_empty();
+        if entries.is_empty() && !is_named && !outlook.grants_of(item).parts.is_empty() {
+            let key = ResourceKind::parse(&item.kind)
+                .map(|kind| (kind.resource().key)(lookup.tenant.record.id, &item.id));
+            let revision = key.and_then(|it| lookup.state.revision(&it));
+            let event = revision.filter(|it| *it > moment).unwrap_or(Seq(moment.0 + 1));
+            entries.push(Arc::new(Entry::new(EntryKind::Edited.key(&item.id, ""), event)));
+        }
+        entries
+    };
+    items.iter().map(of_item).collect()
+}
+
+fn restrictions_of(outlook: &Outlook<'_>, item: &ResourceChange) -> Vec<Arc<Entry>> {
+    let is_restore = item.action == Action::Create.as_str();
+    let own = outlook.lookup.tenant.ledger.of_subject(item.id.clone());
+    let deletion = own.filter(|it| is_restore && it.key.kind == EntryKind::Deleted).cloned();
+    conflicting_edits(outlook, item).into_iter().map(|it| it.entry).chain(deletion).collect()
+}
+
+fn conflicting_edits(outlook: &Outlook<'_>, item: &ResourceChange) -> Vec<Conflict> {
     let ledger = &outlook.lookup.tenant.ledger;
     let Grants { setting, parts } = outlook.grants_of(item);
     let mut conflicts = Vec::new();
@@ -63,8 +98,7 @@ fn overwrites(item: &ResourceChange, edit: &Entry) -> bool {
 mod tests {
     use super::*;
     use crate::generator::{Generator, KINDS};
-    use crate::settings::review::undone_revocations;
-    use crate::settings::{Lookup, diff};
+    use crate::settings::diff;
     use crate::testing::given;
     use crate::{Command, State};
     use std::collections::BTreeSet;
@@ -91,7 +125,10 @@ mod tests {
         for item in &items {
             let conflicts = conflicting_edits(&outlook, item);
             let conflicts = conflicts.into_iter().chain(undone_revocations(lookup, item));
-            let recorded: BTreeSet<Part> = conflicts.map(|it| it.part).collect();
+            let mut recorded: BTreeSet<Part> = conflicts.map(|it| it.part).collect();
+            let restrictions = restrictions_of(&outlook, item);
+            let is_deleted = restrictions.iter().any(|it| it.key.kind == EntryKind::Deleted);
+            recorded.extend(is_deleted.then_some(Part::Whole));
             let has_source =
                 |id: &str| lookup.tenant.group_find(id).is_none_or(|group| group.source.is_some());
             for part in outlook.grants_of(item).parts {
