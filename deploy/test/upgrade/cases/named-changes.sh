@@ -40,7 +40,7 @@ cvlanctl policy allow any tag:web tcp/443 --name web --replace
 cvlanctl policy update web --ports tcp/8443
 holds '.rules[] | select(.name == "web") | .allow == ["tcp/8443"] and .to == ["tag:web"]' policy show
 
-cvlanctl -t acme user invite ann
+cvlanctl -t acme user invite ann --reset
 cvlanctl -t acme user invite ann --withdraw
 refuses invitation_missing cvlanctl -t acme user invite ann --withdraw
 

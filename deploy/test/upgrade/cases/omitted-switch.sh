@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# A settings file without `disabled` enables its deny rule, and a policy file does not.
+# A settings file without `disabled` enables its deny rule if it may overwrite that edit, and a policy file does not.
 # Its disabled allow rule stays off, and is a difference.
 # An unchanged import keeps a rule off, and one that renumbers the rule is refused.
 # Entry: 0.6.0 An omitted `disabled`
@@ -28,7 +28,8 @@ upgrade
 sed 's/^policy: //' policy.yaml >rules.yaml
 prints "will stay disabled" released cvlanctl policy apply -f rules.yaml --yes
 are_disabled '["open", "shut"]'
-prints "will stay disabled" released cvlanctl apply policy.yaml --yes
+refuses '(drift)' released cvlanctl apply policy.yaml --yes
+prints "will stay disabled" cvlanctl apply policy.yaml --yes --overwrite "$(cvlanctl policy show -o json | jq -r .revision)"
 are_disabled '["open"]'
 plan_exits_with 3
 grep -F '(rule_disabled)' printed

@@ -14,7 +14,7 @@ cvlanctl export --out exported/
 
 upgrade
 raise_level
-refuses 'reason: incident' released cvlanctl apply policy.yaml --yes
+refuses '(drift)' released cvlanctl apply policy.yaml --yes
 holds '.rules | length == 2' policy show
 cvlanctl apply policy.yaml --yes --overwrite "$incident"
 write_policy tcp/6432
